@@ -75,7 +75,7 @@ class SimDisk:
         """Checksums of snapshots with bytes that the loss of power would take."""
         self.free_bytes = 1 << 40
         self.reserve = _Reserve(self)
-        self.shelf_error: StorageError | None = None
+        self.snapshot_error: StorageError | None = None
         """Raised by whatever writes a snapshot while it is set: an injected disk fault."""
         self.boot = 1
         self.tells_boots = True
@@ -175,7 +175,7 @@ class SimDisk:
 
 
 class MemoryTrees:
-    """``TreeHome`` on a simulated disk."""
+    """``TreeStorage`` on a simulated disk."""
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
@@ -222,8 +222,8 @@ class MemoryTrees:
             del self._disk.trees[other]
 
 
-class MemoryShelf:
-    """``Shelf`` on a simulated disk."""
+class MemorySnapshotStorage:
+    """``SnapshotStorage`` on a simulated disk."""
 
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
@@ -270,8 +270,8 @@ class MemoryShelf:
         self._disk.unsynced.discard(checksum)
 
     def _check_disk(self) -> None:
-        if self._disk.shelf_error is not None:
-            raise self._disk.shelf_error
+        if self._disk.snapshot_error is not None:
+            raise self._disk.snapshot_error
 
     def verify(self, meta: SnapshotMeta) -> TreeFacts:
         """Checksum, facts and digest, as the child process does for a file."""
@@ -339,10 +339,10 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
     env = disk.open_log(fresh)
     log = RaftLog(env)
     assert log.identity.node_id == options.node_id, "the disk belongs to another node"
-    shelf = MemoryShelf(disk)
+    snapshot_storage = MemorySnapshotStorage(disk)
     keeper = TreeKeeper(
         MemoryTrees(disk),
-        shelf,
+        snapshot_storage,
         log,
         f"boot {disk.boot}" if disk.tells_boots else "",
         lambda tree: StateMachine(tree, options.limits),
@@ -355,12 +355,12 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         log.written_bytes,
         lambda: keeper.machine.data_bytes,
         options.quota_bytes,
-        snapshot_bytes=lambda: sum(meta.length for meta in shelf.kept()),
+        snapshot_bytes=lambda: sum(meta.length for meta in snapshot_storage.kept()),
     )
     return MemberStore(
         log,
         keeper,
-        SnapshotStore(shelf, keeper, log, options.snapshots, space),
+        SnapshotStore(snapshot_storage, keeper, log, options.snapshots, space),
         space,
         InlineWorker,
         disk.close,

@@ -59,12 +59,12 @@ def test_a_quota_that_is_passed_is_told_to_the_client_and_to_the_operator(
     """The client hears why; the leader's log names the subtree."""
     single = Single()
     client = single.client()
-    home = "/zookeeper/quota/a"
+    quota_path = "/zookeeper/quota/a"
     for path, text in (
         ("/a", b""),
-        (home, b""),
-        (f"{home}/zookeeper_limits", b"count=-1,bytes=-1=;countHardLimit=1"),
-        (f"{home}/zookeeper_stats", b"count=0,bytes=0"),
+        (quota_path, b""),
+        (f"{quota_path}/zookeeper_limits", b"count=-1,bytes=-1=;countHardLimit=1"),
+        (f"{quota_path}/zookeeper_stats", b"count=0,bytes=0"),
     ):
         assert client.call(create(path, text)).code == 0
 
@@ -135,11 +135,11 @@ async def test_a_page_of_history_ends_between_two_revisions(client: Peer) -> Non
 
 def test_a_transaction_counts_one_subtree_at_most_at_level_1(client: Peer) -> None:
     """Hundreds of counts in one entry would hold up every member for minutes."""
-    home = "/zookeeper/quota/a"
-    stats = f"{home}/zookeeper_stats"
+    quota_path = "/zookeeper/quota/a"
+    stats = f"{quota_path}/zookeeper_stats"
     client.call(create("/a"))
-    client.call(create(home))
+    client.call(create(quota_path))
     twice = (create(stats), rq.Delete(stats, -1), create(stats))
 
     assert client.call(rq.Multi(twice)).code == BadArgumentsError.code
-    assert client.call(rq.Multi((create(f"{home}/zookeeper_limits"), *twice[:2]))).code == 0
+    assert client.call(rq.Multi((create(f"{quota_path}/zookeeper_limits"), *twice[:2]))).code == 0

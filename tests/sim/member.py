@@ -153,7 +153,7 @@ class Member:
     def mend_disk(self) -> None:
         """It answers, takes everything and has room."""
         self.disk.free_bytes = FREE_BYTES
-        self.disk.shelf_error = None
+        self.disk.snapshot_error = None
         self.disk.fail_tree(None)
         self.disk.fail_log(None)
         if self.writer is not None:

@@ -396,9 +396,9 @@ class ReferenceModel:
         if path == "/zookeeper" or path.startswith("/zookeeper/"):
             return ""
         while path != "/":
-            home = f"/zookeeper/quota{path}"
-            if f"{home}/zookeeper_limits" in self.nodes:
-                return home
+            quota_path = f"/zookeeper/quota{path}"
+            if f"{quota_path}/zookeeper_limits" in self.nodes:
+                return quota_path
             path = parent_of(path)
         return ""
 
@@ -410,9 +410,9 @@ class ReferenceModel:
         return {pair[0]: int(pair[1]) for pair in pairs}
 
     def _require_room(self, path: str, nodes: int, size: int) -> None:
-        home = self._quota_of(path)
-        limits = self._numbers(f"{home}/zookeeper_limits") if home else None
-        stats = self._numbers(f"{home}/zookeeper_stats") if home else None
+        quota_path = self._quota_of(path)
+        limits = self._numbers(f"{quota_path}/zookeeper_limits") if quota_path else None
+        stats = self._numbers(f"{quota_path}/zookeeper_stats") if quota_path else None
         if limits is None or stats is None:
             return
         for unit, hard, added in (
@@ -424,11 +424,11 @@ class ReferenceModel:
                 raise QuotaExceededError
 
     def _charge(self, path: str, nodes: int, size: int) -> None:
-        home = self._quota_of(path)
-        stats = self._numbers(f"{home}/zookeeper_stats") if home else None
+        quota_path = self._quota_of(path)
+        stats = self._numbers(f"{quota_path}/zookeeper_stats") if quota_path else None
         if stats is not None:
             count, total = stats.get("count", -1) + nodes, stats.get("bytes", -1) + size
-            self._count(f"{home}/zookeeper_stats", count, total, stats)
+            self._count(f"{quota_path}/zookeeper_stats", count, total, stats)
 
     def _count(self, path: str, count: int, size: int, stats: dict[str, int]) -> None:
         others = "".join(f";{k}={v}" for k, v in sorted(stats.items()) if k.endswith("HardLimit"))

@@ -141,7 +141,7 @@ class FailingEnvironment:
         self.left: int | None = None
         self.failures = inner.failures
         self.damage = inner.damage
-        self.witness: int | None = None
+        self.commit_checksum: int | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner, name)

@@ -41,7 +41,7 @@ _COPY_WEIGHT: Final = 3
 """In ``acl_bytes``, of copying one entry of ``limited``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
-_HOME: Final = QUOTA.encode()
+_QUOTA_ROOT: Final = QUOTA.encode()
 _SYSTEM: Final = b"/zookeeper"
 _LIMITS: Final = b"zookeeper_limits"
 _STATS: Final = b"zookeeper_stats"
@@ -160,7 +160,7 @@ def _set_limited(tree: QuotaTree, limited: frozenset[bytes]) -> None:
 def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[bytes]:
     """Roots of the limited subtrees in a tree as it is stored. Raises CorruptionError."""
     found: set[bytes] = set()
-    waiting = [_HOME]
+    waiting = [_QUOTA_ROOT]
     while waiting:
         parent = waiting.pop()
         for path, _, children, _ in _stored_children(txn, tables, keys, parent):
@@ -174,8 +174,8 @@ def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[byt
 
 def _split(raw: bytes) -> tuple[bytes, bytes]:
     """(root of the subtree, name) of a node below /zookeeper/quota."""
-    home, _, name = raw.rpartition(b"/")
-    return home[len(_HOME) :], name
+    quota_path, _, name = raw.rpartition(b"/")
+    return quota_path[len(_QUOTA_ROOT) :], name
 
 
 def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
@@ -197,7 +197,7 @@ def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
 
 def _find(tree: QuotaTree, root: bytes, name: bytes) -> tuple[bytes, bytes | None]:
     """(key, record) of the limits or stats node of a subtree."""
-    raw = _HOME + root + b"/" + name
+    raw = _QUOTA_ROOT + root + b"/" + name
     key = tree.keys.key(raw)
     record = tree.nodes.load(key)
     return key, record if record is not None and is_at(record, raw) else None

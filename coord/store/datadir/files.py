@@ -76,7 +76,7 @@ def _remove_soon(file: Path) -> None:
 
 
 class DirectoryTrees:
-    """``TreeHome`` in a directory."""
+    """``TreeStorage`` in a directory."""
 
     def __init__(self, directory: Path, map_bytes: int) -> None:
         self._directory = directory
@@ -142,8 +142,8 @@ class DirectoryTrees:
         return [int(number) for number in numbers if number.isdecimal()]
 
 
-class DirectoryShelf:
-    """``Shelf`` in a directory. ``check``: verifies a file, in a child process; raises
+class DirectorySnapshotStorage:
+    """``SnapshotStorage`` in a directory. ``check``: verifies a file, in a child process; raises
     CorruptionError."""
 
     def __init__(self, directory: Path, check: Callable[[Path], None]) -> None:

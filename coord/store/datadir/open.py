@@ -19,7 +19,7 @@ from coord.store.datadir.corruption_marker import CorruptionMarker
 from coord.store.datadir.files import (
     SNAPSHOTS,
     TREE_PREFIX,
-    DirectoryShelf,
+    DirectorySnapshotStorage,
     DirectoryTrees,
     remove_leftovers,
 )
@@ -93,11 +93,11 @@ def open_member_store(
         log = RaftLog(env)
         log.check_vote()
         _require_own(directory, log.identity.node_id, options.node_id)
-        shelf = DirectoryShelf(directory, check_snapshot)
-        closers.append(shelf.close)
+        snapshot_storage = DirectorySnapshotStorage(directory, check_snapshot)
+        closers.append(snapshot_storage.close)
         keeper = TreeKeeper(
             DirectoryTrees(directory, options.map_bytes + _HISTORY_MAP_BYTES),
-            shelf,
+            snapshot_storage,
             log,
             read_boot_id() if boot_id is None else boot_id,
             lambda tree: StateMachine(tree, options.limits),
@@ -116,7 +116,7 @@ def open_member_store(
         lambda: keeper.env.unflushed_bytes,
         snapshot_bytes_in(directory / SNAPSHOTS),
     )
-    snapshots = SnapshotStore(shelf, keeper, log, options.snapshots, space)
+    snapshots = SnapshotStore(snapshot_storage, keeper, log, options.snapshots, space)
     close, buffer_bytes = partial(_run_backwards, closers), options.write_buffer_bytes
     return MemberStore(log, keeper, snapshots, space, ThreadWorker, close, buffer_bytes)
 

@@ -45,7 +45,7 @@ from coord.store.datadir.files import (
     SNAPSHOT_SUFFIX,
     SNAPSHOTS,
     TREE_PREFIX,
-    DirectoryShelf,
+    DirectorySnapshotStorage,
 )
 from coord.store.datadir.lock import LOCK_FILE, DirectoryLock, reading
 from coord.store.datadir.open import INCARNATION_BYTES, LOG
@@ -363,7 +363,7 @@ def first_snapshot(
     directory: Path, scratch: Path, members: Membership, wall_ms: int, *payloads: bytes
 ) -> SnapshotMeta:
     """Apply the new cluster's membership and commands, and keep the state as its snapshot."""
-    shelf = DirectoryShelf(directory, verify_in_child)
+    snapshot_storage = DirectorySnapshotStorage(directory, verify_in_child)
     with open_machine(scratch) as (env, machine):
         index, term = Index(machine.applied_index + 1), Term(machine.applied_term)
         stamp = commands.STAMP.pack(wall_ms, machine.log_ms)
@@ -376,10 +376,10 @@ def first_snapshot(
         )
         engine = env.flushed_engine()
         with engine.read() as txn:
-            meta = shelf.write(engine, txn)
+            meta = snapshot_storage.write(engine, txn)
     try:
-        shelf.verify(meta)
-        shelf.keep(meta)
+        snapshot_storage.verify(meta)
+        snapshot_storage.keep(meta)
     finally:
-        shelf.close()
+        snapshot_storage.close()
     return meta

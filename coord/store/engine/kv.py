@@ -115,7 +115,7 @@ class Environment(Protocol):
     errors."""
     damage: tuple[type[Exception], ...]
     """Those of them which mean that the file is not what was written to it."""
-    witness: int | None
+    commit_checksum: int | None
     """32 bits, not 0, by which the owner knows a committed state. Set before a commit; found again
     when the environment is next opened if they are those of its newest commit. None: not known."""
 

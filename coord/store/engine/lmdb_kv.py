@@ -207,7 +207,7 @@ class LmdbEnvironment:
 
     def __init__(self, env: lmdb.Environment, file: Path) -> None:
         self.name = str(file)
-        self.witness: int | None = None
+        self.commit_checksum: int | None = None
         self._env = env
         self._readonly = env.flags()["readonly"]
         self._tables: dict[str, Any] = {}

@@ -316,7 +316,7 @@ class MemoryEnvironment:
 
     failures: tuple[type[Exception], ...] = ()
     damage: tuple[type[Exception], ...] = ()
-    witness: int | None = None
+    commit_checksum: int | None = None
 
     def __init__(
         self, image: Image | None = None, *, sync: bool = True, keep_pending: bool = False

@@ -2,7 +2,7 @@
 
 If the disk loses the write of LMDB's newer meta page, LMDB silently opens an older commit. Votes or
 acknowledged entries are then missing although every checksum is valid. This file holds the commit's
-number and checksum (``witness``) for comparison.
+number and checksum (``commit_checksum``) for comparison.
 
 It is memory-mapped and never synced, so an update costs only a memory write. It survives a process
 crash. After a power loss it may name an older commit, which is not an error.
@@ -34,7 +34,7 @@ class CommitFloor:
         self._map: mmap.mmap | None = None
         self.number = 0
         """Of the newest commit that is known to have been durable; 0: none is."""
-        self.witness = 0
+        self.commit_checksum = 0
         """What its owner said of it."""
         with suppress(OSError, ValueError):
             path = directory / FLOOR_FILE
@@ -56,13 +56,13 @@ class CommitFloor:
         if len(found) == _SIZE:
             body, stored = found[: _BODY.size], _SUM.unpack_from(found, _BODY.size)[0]
             if crc32(body) == stored:
-                self.number, self.witness = _BODY.unpack(body)
+                self.number, self.commit_checksum = _BODY.unpack(body)
 
-    def reached(self, number: int, witness: int) -> None:
+    def reached(self, number: int, commit_checksum: int) -> None:
         """This commit is durable."""
-        self.number, self.witness = number, witness
+        self.number, self.commit_checksum = number, commit_checksum
         if self._map is not None:
-            body = _BODY.pack(number, witness)
+            body = _BODY.pack(number, commit_checksum)
             self._map[:] = body + _SUM.pack(crc32(body))
 
     def close(self) -> None:

@@ -74,10 +74,10 @@ class LogWrite:
 class Begun:
     """A batch on its way to the disk."""
 
-    __slots__ = ("batch", "sizes", "txn", "view", "witness_before")
+    __slots__ = ("batch", "checksum_before", "sizes", "txn", "view")
 
     def __init__(
-        self, batch: list[LogWrite], txn: WriteTxn, view: LogExtent, witness_before: int | None
+        self, batch: list[LogWrite], txn: WriteTxn, view: LogExtent, checksum_before: int | None
     ) -> None:
         self.batch = batch
         self.txn = txn
@@ -85,7 +85,7 @@ class Begun:
         """What the log is once the batch is on the disk."""
         self.sizes: list[tuple[Index, int]] = []
         """(last index, bytes) of each record."""
-        self.witness_before = witness_before
+        self.checksum_before = checksum_before
         """The environment's, which a failure leaves."""
 
 
@@ -131,7 +131,7 @@ class RaftLog:
                 self._starts = LogStarts(starts, self._view.first)
         except env.damage as error:
             raise CorruptionError(f"{self._name}: {error}") from error
-        if env.witness not in {None, self._witness(self._view)}:
+        if env.commit_checksum not in {None, self._commit_checksum(self._view)}:
             raise CorruptionError(
                 f"{self._name}: stale page: the log does not match its last commit"
             )
@@ -157,7 +157,7 @@ class RaftLog:
             f"applied, but the log ends at {view.last} of term {view.term(view.last)}"
         )
 
-    def _witness(self, view: LogExtent) -> int:
+    def _commit_checksum(self, view: LogExtent) -> int:
         """By which this log knows the state that a commit left: all facts and the last run. Not 0,
         which stands for none."""
         if self._facts_sum is None:
@@ -290,14 +290,14 @@ class RaftLog:
         if self._failure is not None:
             raise StorageError(f"{self._name}: an earlier commit failed: {self._failure}")
         self._turn.acquire()
-        begun = Begun(batch, self._env.write(), self._view, self._env.witness)
+        begun = Begun(batch, self._env.write(), self._view, self._env.commit_checksum)
         try:
             self._fill(begun)
         except BaseException as error:
             begun.txn.close()
             self._turn.release()
             raise self._failed(error) from error
-        self._env.witness = self._witness(begun.view)
+        self._env.commit_checksum = self._commit_checksum(begun.view)
         return begun
 
     def finish(self, begun: Begun, error: BaseException | None) -> BaseException | None:
@@ -306,7 +306,7 @@ class RaftLog:
         if error is None:
             self._view = begun.view
         else:
-            self._env.witness = begun.witness_before
+            self._env.commit_checksum = begun.checksum_before
         self._turn.release()
         if error is not None:
             return self._failed(error)
@@ -450,11 +450,11 @@ class RaftLog:
 
     def _end(self, txn: WriteTxn, view: LogExtent) -> None:
         """Commit what leaves the log at ``view``."""
-        before, self._env.witness = self._env.witness, self._witness(view)
+        before, self._env.commit_checksum = self._env.commit_checksum, self._commit_checksum(view)
         try:
             txn.commit()
         except BaseException:
-            self._env.witness = before
+            self._env.commit_checksum = before
             raise
 
     def _write_meta(self, record: MetaRecord, value: Any) -> None:

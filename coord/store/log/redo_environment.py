@@ -52,20 +52,20 @@ class Base(NamedTuple):
     before the first."""
 
     number: int = 0
-    witness: int = 0
+    commit_checksum: int = 0
     salt: bytes = b""
 
 
 class Staged:
     """A commit on its way to the disk."""
 
-    __slots__ = ("changes", "number", "record", "witness")
+    __slots__ = ("changes", "commit_checksum", "number", "record")
 
-    def __init__(self, number: int, witness: int, salt: bytes, changes: list[Any]) -> None:
+    def __init__(self, number: int, commit_checksum: int, salt: bytes, changes: list[Any]) -> None:
         self.number = number
-        self.witness = witness
+        self.commit_checksum = commit_checksum
         self.changes = changes
-        self.record = encode(number, witness, salt, changes)
+        self.record = encode(number, commit_checksum, salt, changes)
 
 
 class RedoEnvironment:
@@ -99,16 +99,17 @@ class RedoEnvironment:
         self._floor = CommitFloor(directory, read_only=read_only)
         try:
             self._base = _read_base(engine)
-            self._dirty, self._number, self._witness = self._replayed()
-            """The last two are those of the visible commit. ``witness`` may be the next one's."""
-            self.witness: int | None = self._witness or None
+            self._dirty, self._number, self._commit_checksum = self._replayed()
+            """The last two are those of the visible commit. ``commit_checksum`` may be the next
+            one's."""
+            self.commit_checksum: int | None = self._commit_checksum or None
         except BaseException:
             self._floor.close()
             raise
 
     def _replayed(self) -> tuple[Layers, int, int]:
         """What the redo file has and LMDB has not, and the newest commit's number and witness."""
-        number, witness, salt = self._base
+        number, commit_checksum, salt = self._base
         layers: Layers = {}
         if salt:
             try:
@@ -119,14 +120,14 @@ class RedoEnvironment:
             while number < newest:
                 if number + 1 not in found:
                     raise CorruptionError(f"{self._path}: commit {number + 1}: damaged or missing")
-                number, witness, changes = found[number + 1]
+                number, commit_checksum, changes = found[number + 1]
                 lay(layers, changes)
         if number < self._floor.number:
             raise CorruptionError(
                 f"{self._path}: its newest commit is {number}, but {self._floor.number} was "
                 "durable: the latest writes were lost"
             )
-        return layers, number, witness
+        return layers, number, commit_checksum
 
     def _read(self) -> bytes:
         try:
@@ -144,7 +145,7 @@ class RedoEnvironment:
             self.file = RedoFile(self._path, half_bytes)
             sync_directory(self._path.parent)
         self._base = self._base._replace(salt=os.urandom(SALT_BYTES))
-        self._checkpoint(self._dirty, self._number, self._witness)
+        self._checkpoint(self._dirty, self._number, self._commit_checksum)
         self._raise_failure()
         self._dirty = {}
         if not is_new:
@@ -191,7 +192,7 @@ class RedoEnvironment:
         self._wait_for_checkpoint()
         if self.file is not None:
             if self._failure is None and self._dirty:
-                self._checkpoint(self._dirty, self._number, self._witness)
+                self._checkpoint(self._dirty, self._number, self._commit_checksum)
             self.file.close()
             self.file = None
         self._floor.close()
@@ -217,7 +218,7 @@ class RedoEnvironment:
         whoever writes that there, and then tells ``settle``. Raises StorageError,
         CorruptionError."""
         self._raise_failure()
-        return Staged(self._number + 1, self.witness or 0, self._base.salt, changes)
+        return Staged(self._number + 1, self.commit_checksum or 0, self._base.salt, changes)
 
     def persist(self, staged: Staged) -> None:
         """Make a commit durable and visible. Raises StorageError, CorruptionError: whether it
@@ -239,8 +240,8 @@ class RedoEnvironment:
     def settle(self, staged: Staged) -> None:
         """The commit is durable: it counts, and is seen from now on."""
         lay(self._dirty, staged.changes)
-        self._number, self._witness = staged.number, staged.witness
-        self._floor.reached(staged.number, staged.witness)
+        self._number, self._commit_checksum = staged.number, staged.commit_checksum
+        self._floor.reached(staged.number, staged.commit_checksum)
         size = len(staged.record)
         self._dirty_bytes += size
         is_due = size >= LARGE_RECORD_BYTES or self._dirty_bytes >= EARLY_CHECKPOINT_BYTES
@@ -266,7 +267,7 @@ class RedoEnvironment:
     def _begin_checkpoint(self) -> None:
         self._checkpointing = self._dirty
         self._dirty, self._dirty_bytes = {}, 0
-        arguments = (self._checkpointing, self._number, self._witness)
+        arguments = (self._checkpointing, self._number, self._commit_checksum)
         thread = Thread(target=self._checkpoint, args=arguments, name="log-checkpoint", daemon=True)
         try:
             thread.start()
@@ -280,7 +281,7 @@ class RedoEnvironment:
         self._wait_for_checkpoint()
         layers: Layers = {}
         lay(layers, staged.changes)
-        self._checkpoint(layers, staged.number, staged.witness)
+        self._checkpoint(layers, staged.number, staged.commit_checksum)
         self._raise_failure()
 
     def _wait_for_checkpoint(self) -> None:
@@ -299,9 +300,9 @@ class RedoEnvironment:
             raise CorruptionError(f"{self.name}: {failure}")
         raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
 
-    def _checkpoint(self, layers: Layers, number: int, witness: int) -> None:
+    def _checkpoint(self, layers: Layers, number: int, commit_checksum: int) -> None:
         """Write into LMDB, durably. A failure is that of the next commit."""
-        base: bytes = msgpack.packb(Base(number, witness, self._base.salt))
+        base: bytes = msgpack.packb(Base(number, commit_checksum, self._base.salt))
         try:
             tables = {name: self._engine.table(name) for name in (_META, *layers)}
             with self._engine.write() as txn:
@@ -339,7 +340,7 @@ def _read_base(engine: Environment) -> Base:
     check_record(engine.name, _META, "redo", _BASE, record)
     try:
         base = Base(*checked_fields(unpack(record[_CRC_BYTES:]), int, int, bytes))
-        if base.number >= 2**63 or base.witness >= 2**32:
+        if base.number >= 2**63 or base.commit_checksum >= 2**32:
             raise ValueError("a number is out of range")
     except ValueError as error:
         raise CorruptionError(f"{engine.name}: cannot decode the checkpoint: {error}") from error

@@ -6,7 +6,7 @@ Records start at multiples of 4 KiB, so a write never touches a page of the prev
     0       4     CRC-32 of the remaining bytes
     4       4     length of the body
     8       8     number of the commit; grows by one
-    16      4     commit checksum (``Environment.witness``)
+    16      4     commit checksum (``Environment.commit_checksum``)
     20      8     salt of the process that wrote it
     28            body: msgpack [table, key, value or nil, table, key, …]
 
@@ -39,14 +39,14 @@ class Record(NamedTuple):
     """One commit."""
 
     number: int
-    witness: int
+    commit_checksum: int
     changes: list[Any]
 
 
-def encode(number: int, witness: int, salt: bytes, changes: Changes) -> bytes:
+def encode(number: int, commit_checksum: int, salt: bytes, changes: Changes) -> bytes:
     """A record; what follows it up to the next multiple of BLOCK means nothing."""
     body: bytes = _pack(changes)
-    head = _HEAD.pack(0, len(body), number, witness, salt)[_CRC.size :]
+    head = _HEAD.pack(0, len(body), number, commit_checksum, salt)[_CRC.size :]
     return _CRC.pack(crc32(body, crc32(head))) + head + body
 
 
@@ -59,7 +59,7 @@ def records_in(content: bytes, salt: bytes) -> Iterator[Record]:
     """Every whole record with this salt, wherever it lies. Raises ValueError."""
     at, end = 0, len(content) - _HEAD.size
     while at <= end:
-        crc, length, number, witness, its_salt = _HEAD.unpack_from(content, at)
+        crc, length, number, commit_checksum, its_salt = _HEAD.unpack_from(content, at)
         stop = at + _HEAD.size + length
         if its_salt != salt or stop > len(content):
             at += BLOCK
@@ -68,7 +68,7 @@ def records_in(content: bytes, salt: bytes) -> Iterator[Record]:
             at += BLOCK
             continue
         body = content[at + _HEAD.size : stop]
-        yield Record(number, witness, _changes(body))
+        yield Record(number, commit_checksum, _changes(body))
         at += blocks_bytes(stop - at)
 
 

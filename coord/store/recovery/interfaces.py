@@ -15,7 +15,7 @@ from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.tables.tree_metadata import TreeFacts
 
 
-class TreeHome(Protocol):
+class TreeStorage(Protocol):
     """The generations of the tree. A generation is built once, under a number never used."""
 
     def identity(self, generation: int) -> FileIdentity | None:
@@ -45,7 +45,7 @@ class TreeHome(Protocol):
         ...
 
 
-class Shelf(Protocol):
+class SnapshotStorage(Protocol):
     """Snapshots: kept ones, which are verified, and arriving ones, which are not.
 
     ``write``, ``sync``, ``verify`` and ``keep`` may take seconds; they run on a worker thread, the

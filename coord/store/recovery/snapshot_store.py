@@ -1,7 +1,7 @@
 """Takes, sends, receives and installs snapshots.
 
-A snapshot is used, and the log compacted, only after ``Shelf.verify`` has checked it in a child
-process. The two newest snapshots are kept, along with any that is being sent.
+A snapshot is used, and the log compacted, only after ``SnapshotStorage.verify`` has checked it in a
+child process. The two newest snapshots are kept, along with any that is being sent.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from coord.store.engine.worker import Worker
 from coord.store.log.level_barriers import lacks_barrier
 from coord.store.log.log_writer import LogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
-from coord.store.recovery.interfaces import Shelf
+from coord.store.recovery.interfaces import SnapshotStorage
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeKeeper
 
@@ -61,13 +61,13 @@ class SnapshotStore:
 
     def __init__(
         self,
-        shelf: Shelf,
+        storage: SnapshotStorage,
         keeper: TreeKeeper,
         log: RaftLog,
         policy: SnapshotPolicy,
         space: SpaceGuard,
     ) -> None:
-        self._shelf = shelf
+        self._storage = storage
         self._keeper = keeper
         self._log = log
         self._policy = policy
@@ -178,21 +178,21 @@ class SnapshotStore:
             on_done(error)
             return True
         self._busy = True
-        shelf, newest = self._shelf, self.newest()
+        storage, newest = self._storage, self.newest()
         txn = env.read()
 
         def job() -> SnapshotMeta:
             with txn:
-                meta = shelf.write(env, txn)
+                meta = storage.write(env, txn)
             try:
                 if newest is not None and meta.index <= newest.index:
                     return newest
-                shelf.verify(meta)
-                shelf.keep(meta)
+                storage.verify(meta)
+                storage.keep(meta)
                 return meta
             finally:
                 # Unless it was kept: neither damage nor a check that could not be made leaves it.
-                shelf.discard(meta.checksum)
+                storage.discard(meta.checksum)
 
         def done(outcome: SnapshotMeta | CoordError) -> None:
             if isinstance(outcome, CoordError):
@@ -219,7 +219,7 @@ class SnapshotStore:
             needed = self._keeper.env.used_bytes() - sum(meta.length for meta in spare)
             if not self._space.shortage(needed):
                 for meta in spare:
-                    self._shelf.drop(meta)
+                    self._storage.drop(meta)
                 self._note_kept()
                 return True
         return False
@@ -234,10 +234,10 @@ class SnapshotStore:
     def _prune(self) -> None:
         """Keep the last two, and what somebody still reads or sends."""
         self._sent_before, self._sent = self._sent, set()
-        for meta in self._shelf.kept()[KEPT:]:
+        for meta in self._storage.kept()[KEPT:]:
             if meta.checksum not in self._sent_before:
-                self._shelf.drop(meta)
-        self._shelf.discard_others(self._received)
+                self._storage.drop(meta)
+        self._storage.discard_others(self._received)
         self._received.clear()
         self._note_kept()
 
@@ -245,7 +245,7 @@ class SnapshotStore:
         # One that arrived and was not installed before a crash is ahead of this node: it neither
         # covers this node's log nor is this node's to send.
         applied = self._keeper.machine.applied_index
-        self._kept = tuple(meta for meta in self._shelf.kept() if meta.index <= applied)
+        self._kept = tuple(meta for meta in self._storage.kept() if meta.index <= applied)
         self._log.set_snapshot(self.newest())
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
@@ -254,13 +254,13 @@ class SnapshotStore:
 
     def drop_damaged(self, meta: SnapshotMeta) -> None:
         """This one is no longer what it was when it was verified. Nobody is sent it any more."""
-        self._shelf.drop(meta)
+        self._storage.drop(meta)
         self._note_kept()
 
     def drop_older(self) -> None:
         """Delete every snapshot but the newest."""
         for meta in self._kept[1:]:
-            self._shelf.drop(meta)
+            self._storage.drop(meta)
         self._note_kept()
 
     def cut_limit(self) -> Index:
@@ -292,7 +292,7 @@ class SnapshotStore:
 
     def read_chunk(self, checksum: bytes, offset: int, size: int) -> bytes | None:
         """A piece of a verified snapshot; None if it is gone."""
-        data = self._shelf.read(checksum, offset, size)
+        data = self._storage.read(checksum, offset, size)
         if data is not None:
             self._sent.add(checksum)
         return data
@@ -305,18 +305,18 @@ class SnapshotStore:
         """
         if len(meta.checksum) != _CHECKSUM_BYTES or not 0 <= offset <= meta.length:
             raise CorruptionError("the announced snapshot has invalid metadata")
-        if any(kept.checksum == meta.checksum for kept in self._shelf.kept()):
+        if any(kept.checksum == meta.checksum for kept in self._storage.kept()):
             return meta.length
         self._received.add(meta.checksum)
-        present = self._shelf.arrived(meta.checksum)
+        present = self._storage.arrived(meta.checksum)
         if present > meta.length:
-            self._shelf.discard(meta.checksum)
+            self._storage.discard(meta.checksum)
             return 0
         if data and offset == present and offset + len(data) <= meta.length:
             shortage = self._space.shortage(meta.length - present)
             if shortage:
                 raise StorageError(f"not enough space to receive a snapshot: {shortage}")
-            self._shelf.append(meta.checksum, data)
+            self._storage.append(meta.checksum, data)
             present += len(data)
         return present
 
@@ -358,23 +358,23 @@ class SnapshotStore:
     def verify_arrived(self, meta: SnapshotMeta) -> SnapshotMeta:
         """Step 1, on the worker thread. Raises CorruptionError, ForeignDataError,
         NewerFormatError, StorageError."""
-        shelf = self._shelf
-        if any(kept.checksum == meta.checksum for kept in shelf.kept()):
+        storage = self._storage
+        if any(kept.checksum == meta.checksum for kept in storage.kept()):
             return meta
         try:
-            if shelf.arrived(meta.checksum) != meta.length:
+            if storage.arrived(meta.checksum) != meta.length:
                 # While the installation waited for the log's disk, snapshots were taken and what
                 # nobody added to was removed.
                 raise CorruptionError("the received snapshot is missing or incomplete")
-            shelf.sync(meta.checksum)
-            facts = shelf.verify(meta)
+            storage.sync(meta.checksum)
+            facts = storage.verify(meta)
         except (CorruptionError, NewerFormatError):
-            shelf.discard(meta.checksum)
+            storage.discard(meta.checksum)
             raise
         if self._log.cluster_id not in {None, facts.cluster_id}:
-            shelf.discard(meta.checksum)
+            storage.discard(meta.checksum)
             raise ForeignDataError("the received snapshot belongs to another cluster")
-        shelf.keep(meta)
+        storage.keep(meta)
         return meta
 
     def submit(self, write: LogWrite, on_done: Callable[[BaseException | None], None]) -> None:

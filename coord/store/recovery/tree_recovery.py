@@ -18,7 +18,7 @@ from coord.store.engine.kv import Environment
 from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.log.raft_log import RaftLog
 from coord.store.recovery.clean_shutdown import why_unsafe
-from coord.store.recovery.interfaces import Shelf, TreeHome
+from coord.store.recovery.interfaces import SnapshotStorage, TreeStorage
 from coord.store.tables.tree_metadata import FIRST_HISTORY, check_records
 from coord.store.tables.write_behind import WriteBehind
 
@@ -34,8 +34,8 @@ class TreeKeeper:
 
     def __init__(
         self,
-        home: TreeHome,
-        shelf: Shelf,
+        tree_storage: TreeStorage,
+        snapshot_storage: SnapshotStorage,
         log: RaftLog,
         boot_id: str,
         make_machine: Callable[[WriteBehind], StateMachine],
@@ -50,8 +50,8 @@ class TreeKeeper:
         Raises CorruptionError if the tree can neither be opened nor rebuilt, or by that proof;
         StorageError.
         """
-        self._home = home
-        self._shelf = shelf
+        self._tree_storage = tree_storage
+        self._snapshot_storage = snapshot_storage
         self._log = log
         self._boot_id = boot_id
         self._make_machine = make_machine
@@ -66,7 +66,7 @@ class TreeKeeper:
         if reason is not None:
             self.rebuilt_because = self._rebuild(reason)
         self.adopt_cluster()
-        self._home.drop_others(self.generation, wait=True)
+        self._tree_storage.drop_others(self.generation, wait=True)
 
     @property
     def generation(self) -> int:
@@ -81,7 +81,7 @@ class TreeKeeper:
         if shutdown_marker.generation == 0:
             return NO_TREE_YET
         reason = why_unsafe(
-            shutdown_marker, self._home.identity(shutdown_marker.generation), self._boot_id
+            shutdown_marker, self._tree_storage.identity(shutdown_marker.generation), self._boot_id
         )
         if reason is not None:
             return reason
@@ -91,7 +91,7 @@ class TreeKeeper:
         engine: Environment | None = None
         env: WriteBehind | None = None
         try:
-            engine = self._home.open(shutdown_marker.generation)
+            engine = self._tree_storage.open(shutdown_marker.generation)
             check_records(engine)
             env = WriteBehind(engine)
             machine = self._make_machine(env)
@@ -143,20 +143,20 @@ class TreeKeeper:
         the log reaches back to its first entry; the rest is applied from the log. Returns the
         reason, with what was found on the way."""
         log = self._log
-        generation = max(self.generation, self._home.newest()) + 1
+        generation = max(self.generation, self._tree_storage.newest()) + 1
         log.write_shutdown_marker(self.announced(generation))
-        for meta in self._shelf.kept():
+        for meta in self._snapshot_storage.kept():
             if log.term(meta.index) != meta.term:
                 continue  # the log does not reach it, reaches back beyond it, or disagrees
             try:
                 # A tree that nothing can replace stays, for whoever wants to look into it. One that
                 # is being replaced goes first: there may be no room for both.
-                self._shelf.check_sum(meta)
-                self._home.drop_others(generation, wait=True)
-                self._home.make_from(generation, meta)
+                self._snapshot_storage.check_sum(meta)
+                self._tree_storage.drop_others(generation, wait=True)
+                self._tree_storage.make_from(generation, meta)
             except CorruptionError as error:
                 reason = f"{reason}; {error}"
-                self._shelf.drop(meta)
+                self._snapshot_storage.drop(meta)
                 continue
             break
         else:
@@ -165,13 +165,13 @@ class TreeKeeper:
                     f"the tree cannot be used ({reason}), and no snapshot covers the entries "
                     f"before the log, which starts at {log.first_index()}"
                 )
-            self._home.make_empty(generation)
+            self._tree_storage.make_empty(generation)
         log.write_shutdown_marker(self.completed(generation))
         self._use(*self._load(generation))
         return reason
 
     def _load(self, generation: int) -> tuple[WriteBehind, StateMachine]:
-        env = WriteBehind(self._home.open(generation))
+        env = WriteBehind(self._tree_storage.open(generation))
         try:
             return env, self._make_machine(env)
         except BaseException:
@@ -198,14 +198,14 @@ class TreeKeeper:
 
     def completed(self, generation: int) -> CleanShutdownMarker:
         """Trust record of a generation that is whole on disk and about to be written."""
-        file = self._home.identity(generation)
+        file = self._tree_storage.identity(generation)
         assert file is not None, "a generation that was built has a file"
         return CleanShutdownMarker(False, self._boot_id, file.device, file.inode, generation)
 
     def build(self, generation: int, meta: SnapshotMeta) -> None:
         """Make a generation from a kept snapshot and load it; on a worker thread, because loading
         many sessions takes seconds. Raises CorruptionError, StorageError."""
-        self._home.make_from(generation, meta)
+        self._tree_storage.make_from(generation, meta)
         self._next = self._load(generation)
 
     def replace(self) -> Environment:
@@ -219,7 +219,7 @@ class TreeKeeper:
 
     def forget_old(self) -> None:
         """Remove the generations that were replaced."""
-        self._home.drop_others(self.generation, wait=False)
+        self._tree_storage.drop_others(self.generation, wait=False)
 
     def invalidate(self) -> None:
         """The next start builds the tree anew, even after a clean close: the record names no

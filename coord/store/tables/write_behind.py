@@ -218,7 +218,7 @@ class WriteBehind:
         self.name = engine.name
         self.failures = engine.failures
         self.damage = engine.damage
-        self.witness: int | None = None
+        self.commit_checksum: int | None = None
         self.buffer_bytes = WRITE_BUFFER_BYTES
         """Bounds the memory of unflushed changes, except that a commit is never divided."""
         self.head: State | None = None

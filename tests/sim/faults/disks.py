@@ -72,13 +72,13 @@ def _tree_error(strike: Strike) -> None:
     member = strike.whom()
     error = StorageError("tree: Input/output error")
     member.disk.fail_tree(error)
-    member.disk.shelf_error = error
+    member.disk.snapshot_error = error
     # A snapshot whose log entry is written and whose tree is not ends the process.
     member.may_give_up = True
 
     def mend() -> None:
         member.disk.fail_tree(None)
-        member.disk.shelf_error = None
+        member.disk.snapshot_error = None
         member.start()
 
     strike.at(strike.length_us + strike.stream.randrange(2 * US_PER_S), mend)

@@ -35,12 +35,12 @@ UNLIMITED = b"count=-1,bytes=-1"
 
 def limit(log: Log, path: str, limits: bytes, stats: bytes = b"count=0,bytes=0") -> None:
     """What zkCli's setquota does."""
-    home = QUOTA
+    quota_path = QUOTA
     for name in path.split("/")[1:]:
-        home += f"/{name}"
-        assert log.create(home).code in (0, NodeExistsError.code)
-    assert log.create(f"{home}/zookeeper_limits", limits).code == 0
-    assert log.create(f"{home}/zookeeper_stats", stats).code == 0
+        quota_path += f"/{name}"
+        assert log.create(quota_path).code in (0, NodeExistsError.code)
+    assert log.create(f"{quota_path}/zookeeper_limits", limits).code == 0
+    assert log.create(f"{quota_path}/zookeeper_stats", stats).code == 0
 
 
 def stats(log: Log, path: str) -> bytes:

@@ -249,15 +249,15 @@ class TreeAgainstModel(RuleBasedStateMachine):
     )
     def limit(self, pick: int, root: str, limits: bytes, stats: bytes) -> None:
         """A quota is set or replaced, perhaps with stats of the client's own."""
-        home, operations = "/zookeeper/quota", list[requests.Operation]()
+        quota_path, operations = "/zookeeper/quota", list[requests.Operation]()
         for name in (*root.split("/")[1:], "zookeeper_limits", "zookeeper_stats"):
-            path = f"{home}/{name}"
+            path = f"{quota_path}/{name}"
             text = {"zookeeper_limits": limits, "zookeeper_stats": stats}.get(name, b"")
             if path not in self.model.nodes:
                 operations.append(requests.Create(path, text, OPEN, 0, 0))
             elif text:
                 operations.append(requests.Set(path, text, -1))
-            home = home if text else path
+            quota_path = quota_path if text else path
         session, generation, seq, acked = self.session(pick)
         request = requests.Multi(tuple(operations))
         self.append(commands.encode_write(request, session, generation, seq, acked, None))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.app.fatal_signals import remembered
-from coord.store.datadir.files import DirectoryShelf
+from coord.store.datadir.files import DirectorySnapshotStorage
 from coord.store.datadir.open import _make_directory
 from coord.store.datadir.restore import require_empty
 
@@ -28,5 +28,5 @@ def test_a_new_directory_is_private_and_an_existing_one_keeps_its_mode(tmp_path,
 
 def test_snapshots_are_closed_to_others_in_an_open_directory(tmp_path):
     """A mounted volume often has mode 0755."""
-    DirectoryShelf(tmp_path, lambda _path: None)
+    DirectorySnapshotStorage(tmp_path, lambda _path: None)
     assert (tmp_path / "snapshots").stat().st_mode & 0o007 == 0

@@ -94,7 +94,7 @@ def test_a_clean_stop_does_not_wait_for_a_long_copy(
         entered.set()
         assert proceed.wait(20)
 
-    store.snapshots._shelf._check = slow  # type: ignore[attr-defined]
+    store.snapshots._storage._check = slow  # type: ignore[attr-defined]
     store.snapshots.take(lambda _: None)
     assert entered.wait(20)
     store.close(clean=True)

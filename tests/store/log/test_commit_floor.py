@@ -106,13 +106,13 @@ def test_without_evidence_nothing_is_claimed(tmp_path: Path) -> None:
 def test_it_remembers_across_processes(tmp_path: Path) -> None:
     """Number and witness of the newest commit, and nothing torn."""
     floor = CommitFloor(tmp_path)
-    assert (floor.number, floor.witness) == (0, 0)
+    assert (floor.number, floor.commit_checksum) == (0, 0)
     floor.reached(7, 0xFFFFFFFF)
     floor.reached(8, 3)
     floor.close()
     floor.close()
     again = CommitFloor(tmp_path)
-    assert (again.number, again.witness) == (8, 3)
+    assert (again.number, again.commit_checksum) == (8, 3)
     again.close()
 
 

@@ -32,7 +32,7 @@ def opened(directory: Path) -> RedoEnvironment:
 def put(env: Environment, number: int, size: int = 10) -> None:
     """Commit one record."""
     table = env.table("t")
-    env.witness = number
+    env.commit_checksum = number
     with env.write() as txn:
         txn.put(b"%03d" % number, b"%03d" % number * size, db=table)
         txn.commit()
@@ -64,7 +64,7 @@ def test_a_killed_process_leaves_every_commit(tmp_path: Path, commits: int) -> N
     for _ in range(2):
         env = opened(tmp_path / "copy")
         assert numbers(env) == list(range(1, commits + 1))
-        assert env.witness == commits
+        assert env.commit_checksum == commits
         env.close()
 
 
@@ -194,7 +194,7 @@ def strike(path: Path, at: int) -> None:
         file.write(bytes([byte[0] ^ 1]))
 
 
-def test_a_turn_leaves_the_witness_of_what_it_holds(
+def test_a_turn_leaves_the_commit_checksum_of_what_it_holds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The commit that needs the other half has set its own already, and is lost."""
@@ -207,7 +207,7 @@ def test_a_turn_leaves_the_witness_of_what_it_holds(
             put(env, 5)
     env.close()
     env = opened(tmp_path / "log")
-    assert (numbers(env), env.witness) == ([1, 2, 3, 4], 4)
+    assert (numbers(env), env.commit_checksum) == ([1, 2, 3, 4], 4)
     env.close()
 
 
@@ -224,7 +224,7 @@ def test_large_commits_are_checkpointed_before_their_half_is_full(tmp_path: Path
     env.close()
 
     env = open_log(tmp_path / "copy", map_bytes=MAP_BYTES)
-    assert (numbers(env), env.witness) == (list(range(1, 21)), 20)
+    assert (numbers(env), env.commit_checksum) == (list(range(1, 21)), 20)
     env.close()
 
 

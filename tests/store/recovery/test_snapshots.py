@@ -264,7 +264,7 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
     def refuse(path: Path) -> None:
         raise CorruptionError(f"{path.suffix}: bad")
 
-    store.snapshots._shelf._check = refuse  # type: ignore[attr-defined]
+    store.snapshots._storage._check = refuse  # type: ignore[attr-defined]
     taken: list[SnapshotMeta | BaseException] = []
     store.snapshots.take(taken.append)
     settle(machine, store)
@@ -292,7 +292,7 @@ def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -
     def refuse(_path: Path) -> None:
         raise CorruptionError("bad")
 
-    store.snapshots._shelf._check = refuse  # type: ignore[attr-defined]
+    store.snapshots._storage._check = refuse  # type: ignore[attr-defined]
     store.snapshots.take(lambda _outcome: None)
     settle(machine, store)
     store.space.disk_is_short = True
@@ -311,7 +311,7 @@ def test_a_snapshot_that_cannot_be_checked_is_not_left_behind(
     def fail(_: SnapshotMeta) -> None:
         raise StorageError("cannot be checked: verification exited with status -9")
 
-    monkeypatch.setattr(store.snapshots._shelf, "verify", fail)
+    monkeypatch.setattr(store.snapshots._storage, "verify", fail)
     taken: list[SnapshotMeta | BaseException] = []
     store.snapshots.take(taken.append)
     settle(machine, store)
@@ -338,7 +338,7 @@ def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None
     grow(store, 20)
     env = store.tree.flushed_engine()
     with env.read() as txn:
-        store.snapshots._shelf.write(env, txn)
+        store.snapshots._storage.write(env, txn)
     machine.kill(store)
     arriving = tmp_path / "data" / "snapshots" / ("ab" * 32 + ".part")
     arriving.write_bytes(b"a piece")
@@ -605,7 +605,7 @@ def test_the_image_opens_in_place(tmp_path: Path) -> None:
     assert not path.with_name(path.name + "-lock").exists()
 
 
-def test_both_homes_hold_the_same_state(tmp_path: Path) -> None:
+def test_both_tree_storages_hold_the_same_state(tmp_path: Path) -> None:
     """Both kinds of machine reach the same digest from the same entries."""
     directory, simulated = DirectoryMachine(tmp_path / "data"), SimMachine()
     stores = [founded(directory), founded(simulated)]
