@@ -10,8 +10,8 @@ from coord.node.peers.messages import (
     DigestSample,
     Forward,
     ForwardRefused,
-    Touches,
-    TouchesConfirmed,
+    SessionHeartbeats,
+    SessionHeartbeatsConfirmed,
 )
 from coord.raft import Incarnation
 
@@ -60,12 +60,12 @@ class PeerRouter:
             handler = _PEER_TABLE.get(type(message))
             if handler is not None:
                 handler(self, peer, message)
-            elif type(message) is Touches:
-                self._liveness.expiry.on_touches(peer, Incarnation(incarnation), message)
+            elif type(message) is SessionHeartbeats:
+                self._liveness.expiry.on_heartbeats(peer, Incarnation(incarnation), message)
             else:
                 raft_messages.append(message)
         if len(raft_messages) < len(messages):
-            self._driver.raft.in_touch(peer, Incarnation(incarnation))
+            self._driver.raft.mark_active(peer, Incarnation(incarnation))
         if raft_messages:
             self._driver.step(raft_messages)
 
@@ -90,7 +90,9 @@ class PeerRouter:
 _PEER_TABLE: Final[dict[type, Callable[[PeerRouter, NodeId, Any], None]]] = {
     Forward: lambda router, peer, message: router._forwarder.on_forward(peer, message),
     ForwardRefused: lambda router, peer, _message: router._forwarder.on_refused(peer),
-    TouchesConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(message),
+    SessionHeartbeatsConfirmed: lambda router, _peer, message: router._liveness.on_confirmed(
+        message
+    ),
     AdminCall: lambda router, peer, message: router._admin.on_call(peer, message),
     AdminAnswer: lambda router, _peer, message: router._admin.calls.on_answer(message),
     DigestSample: lambda router, peer, message: router._digests.on_sample(peer, message),

@@ -249,7 +249,7 @@ class RaftNode:
             elif raft.leader_match > raft.log.commit:
                 follower.count_with_leader(raft)
 
-    def in_touch(self, peer: NodeId, incarnation: Incarnation) -> None:
+    def mark_active(self, peer: NodeId, incarnation: Incarnation) -> None:
         """A member sent something else than Raft's messages. Over a slow link its answers may wait
         behind that for longer than a leader does without a majority."""
         progress = self._raft.progress.get(peer)

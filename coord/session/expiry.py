@@ -164,7 +164,7 @@ class ExpiryPolicy:
 
     # --- contact ---------------------------------------------------------------------------------
 
-    def touch(self, heard: Sequence[tuple[int, int]], now_ms: int) -> list[int] | None:
+    def record_heartbeats(self, heard: Sequence[tuple[int, int]], now_ms: int) -> list[int] | None:
         """A gateway's batch of (session, ago_ms). None: do not acknowledge it.
 
         Returns the sessions refused: ending, or not known (any more, or yet).
@@ -179,7 +179,7 @@ class ExpiryPolicy:
         return [
             session
             for session, ago_ms in heard
-            if tracker.is_handed_out(session) or not tracker.touch(session, now_ms - max(ago_ms, 0))
+            if tracker.is_handed_out(session) or not tracker.renew(session, now_ms - max(ago_ms, 0))
         ]
 
     # --- ending ----------------------------------------------------------------------------------

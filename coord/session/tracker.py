@@ -78,7 +78,7 @@ class SessionTracker:
             row = self._rows[session] = _Row(generation, timeout_ms, now)
         elif generation == row.generation:
             if row.queued_ms is not None:
-                self.touch(session, now_ms)
+                self.renew(session, now_ms)
             return
         else:
             assert generation > row.generation, "generations only grow"
@@ -97,7 +97,7 @@ class SessionTracker:
         """The session has ended; an unknown one is no error."""
         self._rows.pop(session, None)
 
-    def touch(self, session: int, heard_ms: int) -> bool:
+    def renew(self, session: int, heard_ms: int) -> bool:
         """The session was heard at ``heard_ms``. False if it is not known."""
         row = self._rows.get(session)
         if row is None:

@@ -231,8 +231,8 @@ def peer_seeds():
     sent += [
         messages.Forward([b"command"]),
         messages.ForwardRefused(1),
-        messages.Touches(1, [[9, 10]]),
-        messages.TouchesConfirmed(1, [9]),
+        messages.SessionHeartbeats(1, [[9, 10]]),
+        messages.SessionHeartbeatsConfirmed(1, [9]),
         messages.AdminCall(1, rq.TRANSFER, {"to": 2}),
         messages.AdminAnswer(1, 0, "", [{"id": 2}]),
         messages.DigestSample(9, 2**63),

@@ -65,7 +65,7 @@ EXPIRY: Final = (
         "late-pings",
     ),
     one(
-        "ending-session-touched",
+        "ending-session-renewed",
         (44,),
         "contact of a session that is about to end is refused",
         _EXPIRY,

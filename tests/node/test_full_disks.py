@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.errors import NoSpaceError
 from coord.node.core.space_tracker import SpaceBook
-from coord.node.peers.messages import Touches
+from coord.node.peers.messages import SessionHeartbeats
 from tests.node.trio import Trio
 
 CREATE = rq.Create("/a", b"", OPEN, 0, 0)
@@ -74,7 +74,7 @@ def test_a_full_cluster_keeps_refusing_under_a_new_leader():
     trio.pass_ms(500)
     successor = trio.follower
     for server in trio.servers:
-        server.drops = (Touches,)
+        server.drops = (SessionHeartbeats,)
 
     trio.leader.node.driver.transfer(successor.id)
 

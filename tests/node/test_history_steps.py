@@ -256,7 +256,7 @@ def test_the_web_ui_does_not_read_a_long_history_in_one_step(log, reads, rows, m
     seen = log.reader.revision
     delete_alternately(log, rows)
     assert len(feed.gather(log.reader, seen)["/d"]) == len(PATHS) - 1
-    monkeypatch.setattr(history, "TOUCHED_WORK_MAX", 40_000)
+    monkeypatch.setattr(history, "SUMMARY_WORK_MAX", 40_000)
     reads.clear()
 
     assert feed.gather(log.reader, seen) is None

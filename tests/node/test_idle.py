@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.limits import HEARTBEAT_MS, TICK_MS
-from coord.node.peers.messages import Touches, TouchesConfirmed
+from coord.node.peers.messages import SessionHeartbeats, SessionHeartbeatsConfirmed
 from coord.raft.messages import Heartbeat, HeartbeatResponse
 from coord.session.heartbeats import BATCH_INTERVAL_MS
 from tests.node.trio import Trio
@@ -72,11 +72,11 @@ def test_any_other_batch_waits_for_a_round(sender):
     term, incarnation = leader.node.raft.term, follower.store.incarnation
     term = {"older release": 0, "later term": term + 1}.get(sender, term)
     incarnation += sender == "other incarnation"
-    sent, answer = record_sent(leader), TouchesConfirmed(999, [])
+    sent, answer = record_sent(leader), SessionHeartbeatsConfirmed(999, [])
     for server in trio.servers:
         server.drops = (HeartbeatResponse,)
 
-    leader.handler.on_messages(follower.id, incarnation, [Touches(999, [], True, term)])
+    leader.handler.on_messages(follower.id, incarnation, [SessionHeartbeats(999, [], True, term)])
     trio.pass_ms(HEARTBEAT_MS)
     assert answer not in sent
 

@@ -344,19 +344,19 @@ def test_thesis_6_2_a_leader_without_a_majority_steps_down() -> None:
     assert lab[1].term == 2
 
 
-def test_whoever_sends_anything_is_in_touch() -> None:
+def test_whoever_sends_anything_is_active() -> None:
     """Over a slow link a follower's answers wait behind its clients' writes. Those of another life
     than the listed one do not count."""
     lab = Lab(3)
     leader = lab.elect(1)
     for _ in range(3 * TIMEOUT):
         lab.tick(1)
-        leader.in_touch(NodeId(2), incarnation(2))
+        leader.mark_active(NodeId(2), incarnation(2))
     assert leader.role is Role.LEADER
 
     for _ in range(3 * TIMEOUT):
         lab.tick(1)
-        leader.in_touch(NodeId(2), Incarnation(incarnation(2) + 1))
+        leader.mark_active(NodeId(2), Incarnation(incarnation(2) + 1))
     assert leader.role is not Role.LEADER
 
 

@@ -30,7 +30,7 @@ def test_nothing_counts_before_the_leader_is_ready() -> None:
     """Until it has applied its own term's first entry a node acknowledges and ends nothing."""
     policy = ExpiryPolicy(leader=1)
     policy.opened(7, 1, 1_000, 0)
-    assert policy.touch([(7, 0)], 10) is None
+    assert policy.record_heartbeats([(7, 0)], 10) is None
     assert policy.check(99_999) == []
     assert not policy.is_active
 
@@ -57,7 +57,7 @@ def test_the_end_names_generation_and_reason() -> None:
     """A proposal carries what makes it void and what the post-mortem says."""
     policy = ExpiryPolicy(leader=3)
     policy.activate([7], {7: (4, 1_000)}.get, 0)
-    policy.touch([(7, 100)], 300)
+    policy.record_heartbeats([(7, 100)], 300)
     run(policy, 300, 3_100)
     (expiry,) = policy.check(3_200)
     assert expiry.session == 7
@@ -74,7 +74,7 @@ def test_contact_is_dated_when_it_was_heard() -> None:
     """A batch's time on its way does not lengthen a session's life."""
     policy = active()
     run(policy, 0, 4_900)
-    assert policy.touch([(7, 1_000)], 5_000) == []
+    assert policy.record_heartbeats([(7, 1_000)], 5_000) == []
     due_ms = 4_000 + TIMEOUT_MS + GRACE_MS
     assert run(policy, 5_000, due_ms + 500) == [(due_ms, 7)]
 
@@ -82,7 +82,7 @@ def test_contact_is_dated_when_it_was_heard() -> None:
 def test_contact_from_the_future_is_contact_now() -> None:
     """A negative age, which no honest gateway sends, does not lengthen a life either."""
     policy = active()
-    policy.touch([(7, -60_000)], 100)
+    policy.record_heartbeats([(7, -60_000)], 100)
     due_ms = 100 + TIMEOUT_MS + GRACE_MS
     assert run(policy, 100, due_ms) == [(due_ms, 7)]
 
@@ -91,13 +91,13 @@ def test_an_ending_session_is_refused() -> None:
     """From the proposal until the log decides, nobody is told that the session lives."""
     policy = active(0, 7, 8)
     run(policy, 0, TIMEOUT_MS)
-    policy.touch([(8, 0)], TIMEOUT_MS)
+    policy.record_heartbeats([(8, 0)], TIMEOUT_MS)
     due_ms = TIMEOUT_MS + GRACE_MS
     assert run(policy, TIMEOUT_MS, due_ms) == [(due_ms, 7)]
-    assert policy.touch([(7, 0), (8, 0)], due_ms + 10) == [7]
+    assert policy.record_heartbeats([(7, 0), (8, 0)], due_ms + 10) == [7]
     assert run(policy, due_ms + 10, due_ms + 1_000) == []
     policy.closed(7)
-    assert policy.touch([(7, 0), (8, 0)], due_ms + 1_010) == [7]
+    assert policy.record_heartbeats([(7, 0), (8, 0)], due_ms + 1_010) == [7]
 
 
 def test_an_attach_voids_the_proposed_end() -> None:
@@ -106,7 +106,7 @@ def test_an_attach_voids_the_proposed_end() -> None:
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
     policy.opened(7, 2, TIMEOUT_MS, due_ms + 50)
-    assert policy.touch([(7, 0)], due_ms + 60) == []
+    assert policy.record_heartbeats([(7, 0)], due_ms + 60) == []
     again_ms = due_ms + 60 + TIMEOUT_MS + GRACE_MS
     assert run(policy, due_ms + 60, again_ms) == [(again_ms, 7)]
 
@@ -117,7 +117,7 @@ def test_a_repeated_attach_does_not() -> None:
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
     policy.opened(7, 1, TIMEOUT_MS, due_ms + 50)
-    assert policy.touch([(7, 0)], due_ms + 60) == [7]
+    assert policy.record_heartbeats([(7, 0)], due_ms + 60) == [7]
 
 
 def test_a_withdrawn_proposal_comes_again() -> None:
@@ -126,7 +126,7 @@ def test_a_withdrawn_proposal_comes_again() -> None:
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
     policy.withdrawn(7)
-    assert policy.touch([(7, due_ms)], due_ms) == []
+    assert policy.record_heartbeats([(7, due_ms)], due_ms) == []
     assert [expiry.session for expiry in policy.check(due_ms + 100)] == [7]
 
 
@@ -136,7 +136,7 @@ def test_contact_saves_a_session_whose_proposal_was_withdrawn() -> None:
     due_ms = TIMEOUT_MS + GRACE_MS
     run(policy, 0, due_ms)
     policy.withdrawn(7)
-    policy.touch([(7, 0)], due_ms)
+    policy.record_heartbeats([(7, 0)], due_ms)
     assert policy.check(due_ms + 100) == []
 
 
@@ -146,7 +146,7 @@ def test_a_deposed_leader_forgets() -> None:
     run(policy, 0, TIMEOUT_MS)
     policy.deactivate()
     assert policy.check(TIMEOUT_MS + GRACE_MS) == []
-    assert policy.touch([(7, 0)], TIMEOUT_MS + GRACE_MS) is None
+    assert policy.record_heartbeats([(7, 0)], TIMEOUT_MS + GRACE_MS) is None
     start_ms = TIMEOUT_MS + GRACE_MS + 1
     policy.activate([7], {7: (1, TIMEOUT_MS)}.get, start_ms)
     due_ms = start_ms + TIMEOUT_MS + GRACE_MS
@@ -155,7 +155,7 @@ def test_a_deposed_leader_forgets() -> None:
 
 def test_unknown_sessions_are_refused() -> None:
     """A session the leader does not know is not confirmed: it may have ended."""
-    assert active().touch([(99, 0), (7, 0)], 10) == [99]
+    assert active().record_heartbeats([(99, 0), (7, 0)], 10) == [99]
 
 
 def test_a_pause_is_nobodys_silence() -> None:
@@ -171,13 +171,13 @@ def test_a_pause_is_nobodys_silence() -> None:
     assert [pause.gap_ms for pause in policy.pauses] == [gap_ms]
 
 
-@pytest.mark.parametrize("noticed_by", ["touch", "opened"])
+@pytest.mark.parametrize("noticed_by", ["heartbeat", "opened"])
 def test_a_pause_is_noticed_by_any_call(noticed_by: str) -> None:
     """Whatever comes first on waking shifts the deadlines before anything is decided."""
     policy = active(0, 7, 8)
     policy.check(100)
-    if noticed_by == "touch":
-        assert policy.touch([(8, 0)], 20_100) == []
+    if noticed_by == "heartbeat":
+        assert policy.record_heartbeats([(8, 0)], 20_100) == []
     else:
         policy.opened(9, 1, TIMEOUT_MS, 20_100)
     assert policy.check(20_100) == []
@@ -225,7 +225,7 @@ def test_the_rules_hold_for_sessions_that_are_not_loaded_yet() -> None:
     policy.opened(attached, 2, 5_000, 10)
     del table[closed]
     policy.closed(closed)
-    assert policy.touch([(heard, 5), (heard_earlier, 900), (closed, 0)], 20) == [closed]
+    assert policy.record_heartbeats([(heard, 5), (heard_earlier, 900), (closed, 0)], 20) == [closed]
 
     expected = dict.fromkeys(table, TIMEOUT_MS + PAUSE_MS)
     expected |= {heard: 15 + TIMEOUT_MS + PAUSE_MS, attached: 5_010 + PAUSE_MS}

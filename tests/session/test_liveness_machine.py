@@ -127,11 +127,11 @@ class LivenessMachine(RuleBasedStateMachine):
         batch = sent.batch
         if at_deposed:
             if self.deposed is not None and self.now_ms < self.deposed_until_ms:
-                refused = self.deposed.touch(batch.heard, self.now_ms)
+                refused = self.deposed.record_heartbeats(batch.heard, self.now_ms)
                 assert refused is not None
                 self.answers.append((batch.id, refused))
             return
-        refused = self.leader.touch(batch.heard, self.now_ms)
+        refused = self.leader.record_heartbeats(batch.heard, self.now_ms)
         assert refused is not None
         on_its_way_ms = self.now_ms - sent.at_ms
         for session, _ in batch.heard:
@@ -249,7 +249,7 @@ def test_a_live_client_on_a_good_network_never_ends() -> None:
             gateway.ping(1, now_ms, now_ms)
         if now_ms % BATCH_INTERVAL_MS == 0:
             batch = gateway.take(now_ms)
-            assert leader.touch(batch.heard, now_ms) == []
+            assert leader.record_heartbeats(batch.heard, now_ms) == []
             answered += len(gateway.acknowledged(batch.id))
         if now_ms % CHECK_INTERVAL_MS == 0:
             assert leader.check(now_ms) == []

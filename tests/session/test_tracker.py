@@ -33,7 +33,7 @@ def test_contact_extends() -> None:
     """Contact moves the deadline to when it was heard + timeout."""
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
-    assert tracker.touch(1, 700)
+    assert tracker.renew(1, 700)
     assert tracker.overdue(1_699) == []
     assert tracker.overdue(1_700) == [Overdue(1, 1, 1_700, 700)]
 
@@ -44,7 +44,7 @@ def test_contact_after_a_reattach_extends_by_the_new_timeout(timeout_ms: int) ->
     tracker = SessionTracker()
     tracker.opened(1, 1, 4_000, 0)
     tracker.opened(1, 2, timeout_ms, 100)
-    assert tracker.touch(1, 700)
+    assert tracker.renew(1, 700)
     assert tracker.overdue(699 + timeout_ms) == []
     assert tracker.overdue(700 + timeout_ms) == [Overdue(1, 2, 700 + timeout_ms, 700)]
 
@@ -54,7 +54,7 @@ def test_every_deadline_can_be_asked_for() -> None:
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
     tracker.opened(2, 1, 2_000, 0)
-    tracker.touch(1, 700)
+    tracker.renew(1, 700)
     tracker.shift(50)
 
     assert dict(tracker.deadlines()) == {1: 1_750, 2: 2_050}
@@ -64,15 +64,15 @@ def test_late_news_of_old_contact_changes_nothing() -> None:
     """Contact older than what is known never brings a deadline forward."""
     tracker = SessionTracker()
     tracker.opened(1, 1, 1_000, 0)
-    tracker.touch(1, 700)
-    assert tracker.touch(1, 300)
+    tracker.renew(1, 700)
+    assert tracker.renew(1, 300)
     assert tracker.deadline_ms(1) == 1_700
 
 
 def test_unknown_sessions() -> None:
     """Contact of a session that is not tracked is not counted; closing it is no error."""
     tracker = SessionTracker()
-    assert not tracker.touch(1, 5)
+    assert not tracker.renew(1, 5)
     tracker.closed(1)
     tracker.requeue(1)
     assert tracker.deadline_ms(1) is None
@@ -185,10 +185,10 @@ class TrackerMachine(RuleBasedStateMachine):
         self.model[session] = (generation, heard, timeout_ms, False)
 
     @rule(session=sessions, ago_ms=st.integers(0, 300))
-    def touch(self, session: int, ago_ms: int) -> None:
+    def renew(self, session: int, ago_ms: int) -> None:
         """Contact some time ago."""
         heard = self.now_ms - ago_ms
-        assert self.tracker.touch(session, heard) == (session in self.model)
+        assert self.tracker.renew(session, heard) == (session in self.model)
         if session in self.model:
             generation, before, timeout_ms, out = self.model[session]
             self.model[session] = (generation, max(before, heard), timeout_ms, out)

@@ -94,7 +94,7 @@ def fold_sessions(ctx: ApplyContext) -> Steps:
     last = retention.last_checkpoint(ctx.index - 1)
     ctx.sessions.checkpoint(ctx.index)
     for row in map(ctx.sessions.get, ctx.sessions.open_ids()):
-        if row is not None and row.touched > last:
+        if row is not None and row.changed_index > last:
             _write_row(ctx, row)
 
 
@@ -103,7 +103,7 @@ def _rewrite_attached(ctx: ApplyContext, payload: bytes) -> None:
     _, _, (kind, session, *_) = commands.decode(payload)
     if kind in {commands.OPEN_SESSION, commands.ATTACH_SESSION}:
         row = ctx.sessions.get(session or ctx.index)
-        if row is not None and row.touched == ctx.index:
+        if row is not None and row.changed_index == ctx.index:
             _write_row(ctx, row)
 
 
@@ -138,9 +138,9 @@ class _BothWidths:
         self._met.add(len(fields))
         if len(fields) == ROW_FIELDS:
             return record
-        *known, touched, written = fields
-        assert touched <= written, "a row is written when it has changed, or later"
-        return seal(key, msgpack.packb((*known, touched)))
+        *known, changed_index, written = fields
+        assert changed_index <= written, "a row is written when it has changed, or later"
+        return seal(key, msgpack.packb((*known, changed_index)))
 
 
 class NextMachine(StateMachine):

@@ -48,11 +48,11 @@ class WatchedNode(RaftNode):
         super().step(message)
         self._after()
 
-    def in_touch(self, peer: NodeId, incarnation: Incarnation) -> None:
+    def mark_active(self, peer: NodeId, incarnation: Incarnation) -> None:
         progress = self._raft.progress.get(peer)
         if progress is not None and progress.incarnation == incarnation:
             self._checker.heard(self._key, peer)
-        super().in_touch(peer, incarnation)
+        super().mark_active(peer, incarnation)
 
     def propose(self, payloads: list[bytes]) -> Index | None:
         first = super().propose(payloads)

@@ -20,7 +20,7 @@ class ForwardRefused(NamedTuple):
     term: int
 
 
-class Touches(NamedTuple):
+class SessionHeartbeats(NamedTuple):
     """Sessions heard from: ``pairs`` holds (session, milliseconds ago). ``has_space``: the sender's
     disk has. ``term``: the sender's when it closed the batch, or 0 from an older release.
     ``fits_without_history``: the sender would accept writes after its history was dropped."""
@@ -32,7 +32,7 @@ class Touches(NamedTuple):
     fits_without_history: bool = False
 
 
-class TouchesConfirmed(NamedTuple):
+class SessionHeartbeatsConfirmed(NamedTuple):
     """The leader has extended the deadlines of that batch, but for ``refused`` sessions.
     ``has_space``: enough members have, so that writes may be taken."""
 
@@ -66,14 +66,20 @@ class DigestSample(NamedTuple):
 
 
 PeerMessage = (
-    Forward | ForwardRefused | Touches | TouchesConfirmed | AdminCall | AdminAnswer | DigestSample
+    Forward
+    | ForwardRefused
+    | SessionHeartbeats
+    | SessionHeartbeatsConfirmed
+    | AdminCall
+    | AdminAnswer
+    | DigestSample
 )
 
 PEER_TYPES: Final[dict[int, type[PeerMessage]]] = {
     100: Forward,
     101: ForwardRefused,
-    102: Touches,
-    103: TouchesConfirmed,
+    102: SessionHeartbeats,
+    103: SessionHeartbeatsConfirmed,
     104: AdminCall,
     105: AdminAnswer,
     106: DigestSample,

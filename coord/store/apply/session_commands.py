@@ -65,7 +65,7 @@ def attach_session(
         row = row._replace(
             facts=facts.attached(nonce, timeout_ms, attach),
             generation=row.generation + 1,
-            touched=ctx.index,
+            changed_index=ctx.index,
         )
         if restart_seq:
             row = row._replace(last_seq=0, acked=0, results=())

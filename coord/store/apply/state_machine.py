@@ -493,7 +493,7 @@ class StateMachine:
                 continue
             for row in rows_of(unseal("journal", key, record)):
                 session = rows.get(row.session)
-                if session is None or not row.seq or row.revision <= session.touched:
+                if session is None or not row.seq or row.revision <= session.changed_index:
                     continue
                 body = body_of(row, changes_of(row, spilled))
                 result = (row.code, row.revision, body)

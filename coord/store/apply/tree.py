@@ -532,8 +532,8 @@ class Tree:
         if node.flags & CONTAINER:
             return 0 if children_created(node.cversion, node.children) else None
         if node.flags & TTL:
-            ttl_ms, touched = TTL_FIELDS.unpack_from(record, node.ttl_at)
-            due: int = ttl_ms + touched
+            ttl_ms, modified_ms = TTL_FIELDS.unpack_from(record, node.ttl_at)
+            due: int = ttl_ms + modified_ms
             return due
         return None
 

@@ -137,9 +137,9 @@ class Loader:
             self._put(tables.blobs, blob, data)
             data = blob
         # Log time starts at the wall clock, so the part of a TTL that has passed counts.
-        touched_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
+        modified_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
         if ttl_ms:
-            data = records.TTL_FIELDS.pack(ttl_ms, touched_ms) + data
+            data = records.TTL_FIELDS.pack(ttl_ms, modified_ms) + data
         head = records.STAMPED.pack(0, *stat, stat.mzxid)
         record = (
             head + records.pack_shape(flags, len(packed_acl), len(raw)) + raw + packed_acl + data
@@ -148,7 +148,7 @@ class Loader:
         if stat.ephemeral_owner:
             self._put(tables.ephemerals, session_key(stat.ephemeral_owner) + key, raw)
         elif ttl_ms and not stat.num_children:
-            self._put(tables.reap, U64.pack(ttl_ms + touched_ms) + key, raw)
+            self._put(tables.reap, U64.pack(ttl_ms + modified_ms) + key, raw)
         elif is_container and stat.cversion and not stat.num_children:
             self._put(tables.reap, U64.pack(0) + key, raw)
         if raw.startswith(_QUOTAS):

@@ -49,8 +49,8 @@ ROW_WEIGHT: Final = 512
 """The same for decoding a row. Skipping one counts a quarter of this."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
 """Of the journal, in one step of a search."""
-TOUCHED_WORK_MAX: Final = 4 * SEARCHED_BYTES
-"""Of one ``touched_after`` with ``entry_max``."""
+SUMMARY_WORK_MAX: Final = 4 * SEARCHED_BYTES
+"""Of one ``summaries_after`` with ``entry_max``."""
 
 Former = tuple[bytes, bytes, bytes]
 """(data, packed Stat, packed ACL) of a znode before a change."""
@@ -58,7 +58,7 @@ Unread = dict[int, tuple[bytes, bytes]]
 """By ``id`` of a Change, the blob keys of its new and old value; b"" where nothing is left out."""
 
 
-class Touched(NamedTuple):
+class ChangeSummary(NamedTuple):
     """A change, briefly. ``old``: packed Stat before; None: the node did not exist."""
 
     revision: int
@@ -268,11 +268,11 @@ def _require_kept(journal: JournalReader, revision: int) -> None:
         )
 
 
-def touched_after(
+def summaries_after(
     journal: JournalReader, revision: int, limit: int, entry_max: int = 0
-) -> Iterator[Touched]:
+) -> Iterator[ChangeSummary]:
     """As ``changes_after``, without the data of nodes. With ``entry_max``, it raises LimitError
-    instead of decoding a large entry that has more changes, or of exceeding TOUCHED_WORK_MAX."""
+    instead of decoding a large entry that has more changes, or of exceeding SUMMARY_WORK_MAX."""
     _require_kept(journal, revision)
     given = 0
     for row in journal.rows_after(revision):
@@ -282,7 +282,7 @@ def touched_after(
             raise LimitError(f"too much has changed up to revision {row.revision}")
         for change in journal.each_change(row):
             given += 1
-            yield _touched(row.revision, change)
+            yield _summarize(row.revision, change)
 
 
 def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
@@ -291,14 +291,14 @@ def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
         size += len(packed)
         if row.spilled:
             room -= count_changes(packed, room + 1)
-        if room < 0 or journal.work + size > TOUCHED_WORK_MAX:
+        if room < 0 or journal.work + size > SUMMARY_WORK_MAX:
             return True
     return False
 
 
-def touched_page(
+def summary_page(
     new_journal: Callable[[], JournalReader], revision: int
-) -> tuple[int, Iterator[Touched]]:
+) -> tuple[int, Iterator[ChangeSummary]]:
     """(last revision, changes) of the next few rows; ``revision`` if there is none. The changes are
     read as in ``changes_on_demand``. Raises CompactedError."""
     journal = new_journal()
@@ -309,11 +309,11 @@ def touched_page(
         revision = row.revision
         if row.spilled:
             break
-    return revision, (_touched(at, change) for at, changes in rows for change in changes)
+    return revision, (_summarize(at, change) for at, changes in rows for change in changes)
 
 
-def _touched(revision: int, change: ChangeRow) -> Touched:
-    return Touched(revision, change.path, _stat_of(change.old), change.new is not None)
+def _summarize(revision: int, change: ChangeRow) -> ChangeSummary:
+    return ChangeSummary(revision, change.path, _stat_of(change.old), change.new is not None)
 
 
 def node_before(

@@ -21,14 +21,14 @@ from coord.store.apply.retention import floor_of
 from coord.store.engine.kv import Environment, ReadTxn, Table
 from coord.store.query.acl_loader import AclLoader
 from coord.store.query.history import (
+    ChangeSummary,
     JournalReader,
-    Touched,
     Unread,
     changes_after,
     changes_at,
     head_of,
     history_of,
-    touched_after,
+    summaries_after,
 )
 from coord.store.query.last_acls import STEP_WORK, RecentDeletes
 from coord.store.tables.schema import (
@@ -429,9 +429,11 @@ class TreeReader:
         table: Any = self._tables.blobs
         return self._blob(key, self._source.engine_get(key, None, table.base))
 
-    def touched_after(self, revision: int, limit: int, entry_max: int = 0) -> Iterator[Touched]:
+    def summaries_after(
+        self, revision: int, limit: int, entry_max: int = 0
+    ) -> Iterator[ChangeSummary]:
         """As ``changes_after``, but briefly: what changed, and what it was before."""
-        return touched_after(self.journal(), revision, limit, entry_max)
+        return summaries_after(self.journal(), revision, limit, entry_max)
 
     def journal(self) -> JournalReader:
         """The retained history, valid until the next ``refresh``."""

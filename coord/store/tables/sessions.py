@@ -3,8 +3,9 @@
 The table is kept in memory. A row is written on open and attach, and changed rows are checkpointed
 every 1,024 entries. Later changes are recovered from the journal.
 
-A row depends only on the log; ``touched`` is the last entry that changed it. Servers may differ in
-which unchanged rows a checkpoint rewrites, so a record must not depend on when it was written.
+A row depends only on the log; ``changed_index`` is the last entry that changed it. Servers may
+differ in which unchanged rows a checkpoint rewrites, so a record must not depend on when it was
+written.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ class SessionRow(NamedTuple):
     acked: int
     results: tuple[Result, ...]
     ephemerals: int
-    touched: int
+    changed_index: int
 
     @property
     def id(self) -> int:
@@ -139,17 +140,17 @@ class SessionRow(NamedTuple):
 
     def encode(self) -> bytes:
         """The record in table ``sessions``, with room for its checksum."""
-        state = (self.generation, self.last_seq, self.acked, self.results, self.touched)
+        state = (self.generation, self.last_seq, self.acked, self.results, self.changed_index)
         packed: bytes = msgpack.packb((self.facts, *state))
         return NO_CRC + packed
 
     @classmethod
     def decode(cls, record: bytes) -> SessionRow:
         """Inverse of :meth:`encode`; ``ephemerals`` is 0 until counted."""
-        facts, generation, last_seq, acked, results, touched = msgpack.unpackb(
+        facts, generation, last_seq, acked, results, changed_index = msgpack.unpackb(
             record[CRC_BYTES:], use_list=False
         )
-        return cls(SessionFacts(*facts), generation, last_seq, acked, results, 0, touched)
+        return cls(SessionFacts(*facts), generation, last_seq, acked, results, 0, changed_index)
 
 
 NOBODY: Final = SessionRow(SessionFacts(0, 0, "", b""), -1, 0, 0, (), 0, 0)
@@ -245,7 +246,9 @@ class SessionBatch:
         """Add ``change``, which may be negative, to a session's number of ephemeral znodes."""
         row = self.get(session)
         assert row is not None, "an ephemeral's session is open"
-        self.live[session] = _new(SessionRow, (*row[:5], row.ephemerals + change, row.touched))
+        self.live[session] = _new(
+            SessionRow, (*row[:5], row.ephemerals + change, row.changed_index)
+        )
 
     def open_ids(self) -> list[int]:
         """Ids of the sessions open at this point, ascending."""
@@ -257,7 +260,7 @@ class SessionBatch:
         dirty = {} if self.checkpoint_index else self._table.dirty
         rows = [self.get(session) for session in {**dirty, **self.live}]
         last, self.checkpoint_index = self.checkpoint_index, index
-        return [row for row in rows if row is not None and row.touched > last]
+        return [row for row in rows if row is not None and row.changed_index > last]
 
 
 def session_key(session: int) -> bytes:

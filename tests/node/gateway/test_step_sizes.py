@@ -112,11 +112,11 @@ def test_the_web_ui_does_not_decode_more_changes_than_it_shows(single, calls, co
     """Pages reload after such an entry."""
     owner, _ = _owner(single, count)
     revision = owner.call(rq.Close()).revision
-    decoded = calls(history, "_touched")
+    decoded = calls(history, "_summarize")
 
-    touched = to_end(gather_steps(single.node.reader, revision - 1, revision))
+    changed = to_end(gather_steps(single.node.reader, revision - 1, revision))
 
-    assert (touched is None, len(decoded)) == (count > LOOK_MAX, decoded_count)
+    assert (changed is None, len(decoded)) == (count > LOOK_MAX, decoded_count)
 
 
 @pytest.mark.parametrize("wrap", [lambda it: [it, None], lambda it: {"znodes": [it], "next": ()}])

@@ -11,7 +11,7 @@ from coord.model.errors import ProtocolError
 from coord.model.limits import MIB, PEER_FRAME_BYTES_MAX
 from coord.node.peers import codec as peer_codec
 from coord.node.peers.codec import FrameSplitter, decode_body, encode_batch, encode_control
-from coord.node.peers.messages import DigestSample, Forward, Touches
+from coord.node.peers.messages import DigestSample, Forward, SessionHeartbeats
 from coord.raft.messages import AppendEntries, Heartbeat
 from coord.raft.types import EntryKind, Incarnation, Index, LogSlice, NodeId, Term
 
@@ -31,7 +31,7 @@ def append(*payloads: bytes) -> AppendEntries:
     )
 
 
-MIXED = [heartbeat(), append(b"a", b"bc"), Forward([b"x", b"y"]), Touches(1, [[5, 20]])]
+MIXED = [heartbeat(), append(b"a", b"bc"), Forward([b"x", b"y"]), SessionHeartbeats(1, [[5, 20]])]
 
 
 def bodies(data: bytes, size: int, bytes_max: int = PEER_FRAME_BYTES_MAX) -> list[bytes]:

@@ -14,8 +14,8 @@ from coord.node.peers.messages import (
     Forward,
     ForwardRefused,
     PeerMessage,
-    Touches,
-    TouchesConfirmed,
+    SessionHeartbeats,
+    SessionHeartbeatsConfirmed,
     from_wire,
     to_wire,
 )
@@ -23,8 +23,8 @@ from coord.node.peers.messages import (
 SAMPLES: list[PeerMessage] = [
     Forward([b"a", b"b"]),
     ForwardRefused(7),
-    Touches(3, [[1, 20], [2, 0]], has_space=False, fits_without_history=True),
-    TouchesConfirmed(3, [2], has_space=False),
+    SessionHeartbeats(3, [[1, 20], [2, 0]], has_space=False, fits_without_history=True),
+    SessionHeartbeatsConfirmed(3, [2], has_space=False),
     AdminCall(1, 220, {"a": 1}),
     AdminAnswer(1, -101, "gone", []),
     DigestSample(4096, 2**64 - 1),
@@ -63,5 +63,5 @@ def test_malformed_messages_are_refused(fields: list[Any]) -> None:
 
 def test_messages_may_have_grown_or_not_yet() -> None:
     """Another version's: what is missing has its default, what is unknown is ignored."""
-    assert from_wire([102, 1, []]) == Touches(1, [], has_space=True)
+    assert from_wire([102, 1, []]) == SessionHeartbeats(1, [], has_space=True)
     assert from_wire([100, [b"x"], "new"]) == Forward([b"x"])

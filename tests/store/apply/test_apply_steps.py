@@ -277,11 +277,11 @@ def test_a_batch_dropped_within_a_transaction_leaves_no_trace_in_the_next(log):
     next(steps)
     steps.close()
 
-    untouched = Log(MemoryEnvironment())
+    unchanged = Log(MemoryEnvironment())
     following = slices_of(1, entries(*creating(3), multi))
-    assert log.machine.apply(following) == untouched.machine.apply(following)
-    assert contents(log.env) == contents(untouched.env)
-    assert log.machine.node_count == untouched.machine.node_count
+    assert log.machine.apply(following) == unchanged.machine.apply(following)
+    assert contents(log.env) == contents(unchanged.env)
+    assert log.machine.node_count == unchanged.machine.node_count
 
 
 @pytest.mark.parametrize("left", [0, 1, 5, 30, 300])

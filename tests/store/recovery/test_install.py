@@ -112,7 +112,7 @@ def assert_installed(store: MemberStore, leader: Leader) -> None:
     assert store.machine.cluster_id == CLUSTER
 
 
-def assert_untouched(store: MemberStore) -> None:
+def assert_unchanged(store: MemberStore) -> None:
     """Log and tree are as they were before."""
     assert (store.log.first_index(), store.log.last_index()) == (1, 41)
     assert store.machine.applied_index == 31
@@ -269,7 +269,7 @@ def test_a_damaged_file_is_refused_and_can_be_sent_again(kind: Kind) -> None:
     error = install(machine, store, leader.meta)
     assert isinstance(error, CorruptionError)
     assert "SHA-256 is" in str(error)
-    assert_untouched(store)
+    assert_unchanged(store)
     assert store.snapshots.receive_chunk(leader.meta, 0, b"") == 0
     leader.data = good
     leader.send(store)
@@ -287,7 +287,7 @@ def test_a_file_that_is_not_the_announced_one_is_refused(kind: Kind) -> None:
     error = install(machine, store, lie)
     assert isinstance(error, CorruptionError)
     assert "announced" in str(error)
-    assert_untouched(store)
+    assert_unchanged(store)
     store.close(clean=True)
 
 
@@ -296,7 +296,7 @@ def test_a_snapshot_of_another_cluster_is_refused(kind: Kind) -> None:
     leader, (machine, store) = Leader(kind, b"another cluster!"), follower(kind)
     leader.send(store)
     assert isinstance(install(machine, store, leader.meta), ForeignDataError)
-    assert_untouched(store)
+    assert_unchanged(store)
     store.close(clean=True)
 
 

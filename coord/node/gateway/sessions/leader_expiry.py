@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coord.model import commands
 from coord.model.limits import MIB, TICK_MS
-from coord.node.peers.messages import Touches, TouchesConfirmed
+from coord.node.peers.messages import SessionHeartbeats, SessionHeartbeatsConfirmed
 from coord.node.scheduler import Job, Priority, named
 from coord.raft.types import EntryKind, Incarnation, Index, NodeId, Term
 from coord.session.expiry import EXPIRIES_AT_ONCE, ExpiryPolicy
@@ -62,7 +62,9 @@ class LeaderExpiry:
         """Overdue or unloaded sessions may be left, so the next tick checks again."""
         self._last_proposed = 0
 
-    def on_touches(self, peer: NodeId, incarnation: Incarnation, message: Touches) -> None:
+    def on_heartbeats(
+        self, peer: NodeId, incarnation: Incarnation, message: SessionHeartbeats
+    ) -> None:
         """A gateway's batch; unanswered unless contact counts here."""
         self._spaces.told(
             peer, has_space=message.has_space, fits_without_history=message.fits_without_history
@@ -82,7 +84,7 @@ class LeaderExpiry:
         """Extend deadlines now, acknowledge after a read round that began after the batch came:
         it proves that no newer leader had started its deadlines before. ``is_confirmed``: the
         batch itself proves that."""
-        refused = self._policy.touch(pairs, now_ms)
+        refused = self._policy.record_heartbeats(pairs, now_ms)
         if refused is None:
             return
         # A session's id is the index of the entry that opens it, which another server may have
@@ -109,7 +111,7 @@ class LeaderExpiry:
         if peer is None:
             self._acknowledge_local(batch, refused, has_space)
         else:
-            self._driver.post(peer, TouchesConfirmed(batch, refused, has_space))
+            self._driver.post(peer, SessionHeartbeatsConfirmed(batch, refused, has_space))
 
     def deadlines(self) -> Iterator[tuple[int, int]] | None:
         """(session, when its timeout ends unless it is heard); None unless this node leads."""

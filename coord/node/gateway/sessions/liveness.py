@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from coord.node.gateway.base.connection import Phase
 from coord.node.gateway.sessions.leader_expiry import LeaderExpiry
-from coord.node.peers.messages import Touches, TouchesConfirmed
+from coord.node.peers.messages import SessionHeartbeats, SessionHeartbeatsConfirmed
 from coord.node.scheduler import Job, Priority, named
 from coord.raft.types import NO_NODE
 from coord.session.heartbeats import HeartbeatBatch
@@ -85,10 +85,12 @@ class Liveness:
         else:
             pairs = [list(pair) for pair in batch.heard]
             term, spaces = self._driver.raft.term, self._spaces
-            touches = Touches(batch.id, pairs, spaces.has_space, term, spaces.fits_without_history)
-            self._driver.post(leader, touches)
+            message = SessionHeartbeats(
+                batch.id, pairs, spaces.has_space, term, spaces.fits_without_history
+            )
+            self._driver.post(leader, message)
 
-    def on_confirmed(self, message: TouchesConfirmed) -> None:
+    def on_confirmed(self, message: SessionHeartbeatsConfirmed) -> None:
         """The leader's answer to one of our batches."""
         self._confirmed(*message)
 

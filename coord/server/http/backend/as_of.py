@@ -23,14 +23,14 @@ from coord.model.paths import name_of, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import Stat
 from coord.server.http.common.waiting import run_steps, take_turn
-from coord.store.query.history import node_before, touched_page
+from coord.store.query.history import node_before, summary_page
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
     from coord.node.access import NodeAccess
     from coord.node.gateway.base.connection import Connection
-    from coord.store.query.history import Former, JournalReader, Touched
+    from coord.store.query.history import ChangeSummary, Former, JournalReader
 
 KEPT_MAX: Final = 4
 """Revisions that are looked at by turns without starting over."""
@@ -76,7 +76,7 @@ class Past:
         self.used_s = monotonic()
         self._node = node
         self._seen = revision
-        self._rest: Iterator[Touched] = iter(())
+        self._rest: Iterator[ChangeSummary] = iter(())
         """The changes up to ``_seen`` that are not noted yet."""
         self._journal = node.reader.journal()
         """That of the current slice."""
@@ -123,7 +123,7 @@ class Past:
             seen = self._seen
             if seen == self._node.reader.revision:
                 return False
-            self._seen, self._rest = touched_page(lambda: self._journal, seen)
+            self._seen, self._rest = summary_page(lambda: self._journal, seen)
             if self._seen == seen:
                 return False
             room -= PAGE_CHANGES
@@ -135,7 +135,7 @@ class Past:
         """Installing a snapshot can replace the reader between two steps."""
         return self._node.reader.journal()
 
-    def _note(self, touched: Touched) -> None:
+    def _note(self, touched: ChangeSummary) -> None:
         """Keep the znode's former state, and the change to its parent's children."""
         if touched.path not in self._then:
             created = self._created[touched.path]

@@ -290,7 +290,7 @@ def _acl_replaced(reader: TreeReader, checks: ReadChecks, listener: Listener, si
     """Whether a directory that the listener may read has had another ACL after ``since``: the
     names that it held then may have been protected."""
     stats = {path: [reader.stat(path)] for path in listener.directories}
-    for change in reader.touched_after(since, LOOK_MAX):
+    for change in reader.summaries_after(since, LOOK_MAX):
         if change.path in stats:
             stats[change.path].append(change.old)
     return any(
@@ -321,7 +321,7 @@ def gather_steps(
             return None
         before = count
         try:
-            for change in reader.touched_after(since, step, LOOK_MAX):
+            for change in reader.summaries_after(since, step, LOOK_MAX):
                 count += 1
                 if count > LOOK_MAX:
                     return None
