@@ -72,5 +72,5 @@ def attach(config: Config, node: Node, listener: ClientListener) -> None:
             mode = stat.S_IMODE(config.node.dir.stat().st_mode)
         return {**fixed, "usage": usage, "open_files": files, "directory_mode": mode}
 
-    node.inspector.process_facts = facts
+    node.inspector.process_info = facts
     node.inspector.refused_connections = lambda: listener.refused

@@ -24,7 +24,7 @@ from coord.store.recovery.snapshot_store import SnapshotStore
 from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeKeeper
 from coord.store.store import MemberStore, StoreOptions
-from coord.store.tables.tree_metadata import TreeFacts, check_facts, read_facts
+from coord.store.tables.tree_metadata import TreeMetadata, check_metadata, read_metadata
 
 
 class _TreeFile:
@@ -246,9 +246,9 @@ class MemorySnapshotStorage:
         """Pack what the transaction sees."""
         assert isinstance(env, MemoryEnvironment)
         self._check_disk()
-        facts = read_facts(env, txn)
-        data = seal_snapshot(pack_image(env.image_of(txn)), facts)
-        meta = _meta_of(data, facts)
+        metadata = read_metadata(env, txn)
+        data = seal_snapshot(pack_image(env.image_of(txn)), metadata)
+        meta = _meta_of(data, metadata)
         self._disk.parts[meta.checksum] = data
         return meta
 
@@ -273,14 +273,14 @@ class MemorySnapshotStorage:
         if self._disk.snapshot_error is not None:
             raise self._disk.snapshot_error
 
-    def verify(self, meta: SnapshotMeta) -> TreeFacts:
+    def verify(self, meta: SnapshotMeta) -> TreeMetadata:
         """Checksum, facts and digest, as the child process does for a file."""
         data = self._disk.parts[meta.checksum]
-        image, facts, _ = open_sealed("snapshot", data)
-        if _meta_of(data, facts) != meta:
+        image, metadata, _ = open_sealed("snapshot", data)
+        if _meta_of(data, metadata) != meta:
             raise CorruptionError("snapshot: does not match the announced snapshot")
-        check_facts(MemoryEnvironment.from_image(unpack_image(image)), facts)
-        return facts
+        check_metadata(MemoryEnvironment.from_image(unpack_image(image)), metadata)
+        return metadata
 
     def keep(self, meta: SnapshotMeta) -> None:
         """It counts from now on."""
@@ -324,8 +324,10 @@ class _Reserve:
             self.held = False
 
 
-def _meta_of(data: bytes, facts: TreeFacts) -> SnapshotMeta:
-    return SnapshotMeta(facts.index, facts.term, facts.membership, checksum_of(data), len(data))
+def _meta_of(data: bytes, metadata: TreeMetadata) -> SnapshotMeta:
+    return SnapshotMeta(
+        metadata.index, metadata.term, metadata.membership, checksum_of(data), len(data)
+    )
 
 
 def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:

@@ -71,10 +71,10 @@ class Recorded:
         self._seqs: dict[int, int] = {}
         self.check_snapshot: Callable[[Path], None] = check_here
 
-    def mark(self, what: str, **facts: Any) -> None:
+    def mark(self, what: str, **fields: Any) -> None:
         """Tell the judge."""
         if self.marks is not None:
-            self.marks.add({"what": what, **facts})
+            self.marks.add({"what": what, **fields})
 
     # --- life -----------------------------------------------------------------------------------
 
@@ -100,8 +100,8 @@ class Recorded:
         """Start for the first time and found the cluster."""
         self.open()
         first = [1, 1, int(EntryKind.CONFIG), [MEMBERS.encode()]]
-        facts = {"cluster": cluster, "hard_state": [1, 0], "membership": MEMBERS.encode()}
-        self.mark("submitted", writes=[{**facts, "slices": [first]}])
+        fields = {"cluster": cluster, "hard_state": [1, 0], "membership": MEMBERS.encode()}
+        self.mark("submitted", writes=[{**fields, "slices": [first]}])
         self.store.bootstrap(cluster, MEMBERS)
         self.mark("durable")
         self.history = [(1, int(EntryKind.CONFIG), MEMBERS.encode())]

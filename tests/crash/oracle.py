@@ -78,8 +78,8 @@ class LogState:
 @lru_cache(maxsize=4096)
 def _print(state: LogState) -> bytes:
     entries = state.history[state.marker[0] :]
-    facts = (state.cluster, state.hard_state, state.membership, state.marker, entries)
-    return blake2b(msgpack.packb(facts), digest_size=16).digest()
+    fields = (state.cluster, state.hard_state, state.membership, state.marker, entries)
+    return blake2b(msgpack.packb(fields), digest_size=16).digest()
 
 
 def print_of_log(log: RaftLog) -> bytes:
@@ -92,14 +92,14 @@ def print_of_log(log: RaftLog) -> bytes:
             entries += [
                 (log_slice.term, int(log_slice.kind), payload) for payload in log_slice.payloads
             ]
-    facts = (
+    fields = (
         log.cluster_id or b"",
         (hard_state.term, hard_state.vote),
         membership.encode(),
         (0, 0) if marker is None else (marker.index, marker.term),
         entries,
     )
-    return blake2b(msgpack.packb(facts), digest_size=16).digest()
+    return blake2b(msgpack.packb(fields), digest_size=16).digest()
 
 
 class TreeState(NamedTuple):

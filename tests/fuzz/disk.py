@@ -28,13 +28,13 @@ from coord.store.recovery.snapshot_file import SnapshotFile, open_sealed, seal_s
 from coord.store.tables import schema
 from coord.store.tables.digest import digest_of
 from coord.store.tables.state import State
-from coord.store.tables.tree_metadata import TreeFacts, check_facts, read_facts
+from coord.store.tables.tree_metadata import TreeMetadata, check_metadata, read_metadata
 from tests.fuzz.wire import MEMBERS
 
 SEPARATOR = b"\xc1\xc1"
 """Between the parts of an input. msgpack does not use this byte as a tag."""
 SALT = b"saltsalt"
-FACTS = TreeFacts(1, b"cluster", 1, 9, 2, MEMBERS, 0)
+METADATA = TreeMetadata(1, b"cluster", 1, 9, 2, MEMBERS, 0)
 STATE = State(1, 9, 2, 1_000, 0, 0, 0, 0, None, None)
 REFUSALS = (CorruptionError, NewerFormatError)
 _PATCH = struct.Struct(">BHB")
@@ -113,10 +113,10 @@ def snapshot(data):
     try:
         with closing(SnapshotFile(_file("snapshot", sealed))) as file:
             file.check_sum()
-        assert repr(open_sealed("snapshot", sealed)[1]) == repr(file.facts)
+        assert repr(open_sealed("snapshot", sealed)[1]) == repr(file.metadata)
         offer = [InstallSnapshot(1, 2, 1, 1, file.meta, 0, 0, None)]
         assert codec.decode_body(codec.encode_batch(offer)[4:]) == offer
-        check_facts(env, file.facts)
+        check_metadata(env, file.metadata)
     except REFUSALS:
         return False
     return True
@@ -127,25 +127,25 @@ def _tree(env):
     schema.open_tables(env)
     records = {("nodes", b"%020d" % number): bytes(100) for number in range(40)}
     records["blobs", b"large"] = bytes(5_000)
-    records["facts", schema.CLUSTER] = msgpack.packb([FACTS.cluster_id, FACTS.history_id])
+    records["facts", schema.CLUSTER] = msgpack.packb([METADATA.cluster_id, METADATA.history_id])
     records["facts", schema.MEMBERSHIP] = MEMBERS.encode()
     _put(env, records)
     with env.read() as txn:
         digest, size = digest_of(env, txn)
     _put(env, {("meta", schema.STATE): msgpack.packb(STATE._replace(digest=digest, size=size))})
     with env.read() as txn:
-        return read_facts(env, txn)
+        return read_metadata(env, txn)
 
 
 def snapshot_seeds():
     """Metadata that agrees with its records."""
-    bodies = [msgpack.packb([FACTS.cluster_id, FACTS.history_id]), MEMBERS.encode()]
+    bodies = [msgpack.packb([METADATA.cluster_id, METADATA.history_id]), MEMBERS.encode()]
     env = MemoryEnvironment()
     _put(env, {("facts", schema.CLUSTER): bodies[0], ("facts", schema.MEMBERSHIP): bodies[1]})
     schema.open_tables(env)
     with env.read() as txn:
         digest, _ = digest_of(env, txn)
-    descriptor = msgpack.packb([1, 5, replace(FACTS, digest=digest).to_list()])
+    descriptor = msgpack.packb([1, 5, replace(METADATA, digest=digest).to_list()])
     return [SEPARATOR.join([descriptor, msgpack.packb(STATE._replace(digest=digest)), *bodies])]
 
 
@@ -154,19 +154,19 @@ def _image():
     directory = Path(_scratch().name) / "tree"
     create_environment(directory, map_bytes=1 << 20)
     with closing(open_environment(directory, sync=False, map_bytes=1 << 20)) as env:
-        facts = _tree(env)
+        metadata = _tree(env)
         with env.read() as txn, env.copy(txn) as image:
-            return image.read(), facts
+            return image.read(), metadata
 
 
 def snapshot_image(data):
     """Full verification of a snapshot. The input is a list of patches to a valid LMDB image."""
-    original, facts = _image()
+    original, metadata = _image()
     image = bytearray(original)
     for page, offset, byte in _PATCH.iter_unpack(data[: len(data) - len(data) % _PATCH.size]):
         image[(page * 4_096 + offset % 4_096) % len(image)] = byte
     try:
-        verify(_file("image", seal_snapshot(bytes(image), facts))).close()
+        verify(_file("image", seal_snapshot(bytes(image), metadata))).close()
     except REFUSALS:
         return False
     return True

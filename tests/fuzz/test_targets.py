@@ -60,9 +60,9 @@ def _snapshot_with(part, value):
 
 
 def _descriptor_with(field, value):
-    facts = disk.FACTS.to_list()
-    facts[field] = value
-    return _snapshot_with(0, [1, 5, facts])
+    metadata = disk.METADATA.to_list()
+    metadata[field] = value
+    return _snapshot_with(0, [1, 5, metadata])
 
 
 FINDINGS = {

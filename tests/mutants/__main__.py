@@ -53,8 +53,8 @@ class _Progress:
 def _list(*, as_json: bool) -> int:
     for mutant in MUTANTS:
         if as_json:
-            facts = {"name": mutant.name, "bugs": mutant.bugs, "side": mutant.side}
-            _say(json.dumps({**facts, "drill": mutant.drill, "rule": mutant.rule}))
+            fields = {"name": mutant.name, "bugs": mutant.bugs, "side": mutant.side}
+            _say(json.dumps({**fields, "drill": mutant.drill, "rule": mutant.rule}))
         else:
             mark = "drill" if mutant.drill else ""
             _say(f"{mutant.name:34} {mutant.side:7} {mark:6} {mutant.rule}")

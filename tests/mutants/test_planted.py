@@ -57,8 +57,8 @@ def test_all_changes_of_a_bug_are_made_and_undone() -> None:
     """Two edits of one module are in force together, and neither is afterwards."""
     module = "coord.store.tables.sessions"
     edits = (
-        Edit(module, "return self.facts.timeout_ms", "return 11"),
-        Edit(module, "return self.facts.address", 'return "here"'),
+        Edit(module, "return self.info.timeout_ms", "return 11"),
+        Edit(module, "return self.info.address", 'return "here"'),
     )
 
     with Mutant("two", (), "", edits).plant():
@@ -162,7 +162,7 @@ def test_the_lines_run_where_nothing_fails() -> None:
 def test_the_lines_of_a_change_are_known() -> None:
     """What differs counts, not what surrounds it; an insertion stands for the line before it."""
     module = "coord.store.tables.sessions"
-    path, line = next(iter(places_of(Edit(module, "return self.facts.address", "return 1"))))
+    path, line = next(iter(places_of(Edit(module, "return self.info.address", "return 1"))))
     source = Path(path).read_text().splitlines()
     inserted = places_of(
         Edit(
@@ -172,7 +172,7 @@ def test_the_lines_of_a_change_are_known() -> None:
         )
     )
 
-    assert source[line - 1].strip() == "return self.facts.address"
+    assert source[line - 1].strip() == "return self.info.address"
     assert [source[at - 1].strip() for _, at in inserted] == ["self.put(row)"]
 
 

@@ -127,7 +127,7 @@ def test_diagnostics_report_usage_and_forget_old_refusals():
 def test_security_settings_are_for_operators():
     """An anonymous client does not learn whether it is audited."""
     single = Single()
-    single.node.inspector.process_facts = lambda: {"security": {"audit.file": "set"}}
+    single.node.inspector.process_info = lambda: {"security": {"audit.file": "set"}}
 
     assert _report(Peer(single, LOCAL), rq.DIAGNOSTICS)["security"] == {"audit.file": "set"}
     assert _report(Peer(single), rq.DIAGNOSTICS)["security"] is None

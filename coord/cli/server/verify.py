@@ -129,7 +129,7 @@ def _verify_export(source: Path, *, as_json: bool) -> int:
 
 def _fields(source: Path, found: Examined) -> dict[str, Any]:
     diagnosis, contents, log = found.diagnosis, found.contents, found.log
-    last = log.revision if log else contents.facts.index if contents else None
+    last = log.revision if log else contents.metadata.index if contents else None
     return {
         "path": str(source),
         "kind": "directory" if source.is_dir() else "backup",
@@ -137,13 +137,13 @@ def _fields(source: Path, found: Examined) -> dict[str, Any]:
         "cluster": diagnosis.cluster_id.hex() or None,
         "node": log.node if log else None,
         "revision": last,
-        "term": log.term if log else contents.facts.term if contents else None,
+        "term": log.term if log else contents.metadata.term if contents else None,
         "tree": contents
         and {
-            "revision": contents.facts.index,
-            "digest": f"{contents.facts.digest:016x}",
+            "revision": contents.metadata.index,
+            "digest": f"{contents.metadata.digest:016x}",
             "last_write_ms": contents.last_write_ms or None,
-            "members": [member.id for member in contents.facts.membership.members],
+            "members": [member.id for member in contents.metadata.membership.members],
             "znodes": contents.znodes,
             "ephemerals": contents.ephemerals,
             "sessions": contents.sessions,

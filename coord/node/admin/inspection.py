@@ -61,7 +61,7 @@ class Inspector:
         jitter: Callable[[int], int],
     ) -> None:
         self.sampler = Sampler(context.traffic, context.clock, jitter)
-        self.process_facts: Callable[[], dict[str, Any]] = dict
+        self.process_info: Callable[[], dict[str, Any]] = dict
         """What only the process knows: settings, files and the client listener."""
         self.refused_connections: Callable[[], int] = int
         self._context = context
@@ -147,8 +147,8 @@ class Inspector:
         context, before, now = self._context, self._baselines[0], self._totals()
         accounts = context.store.machine.accounts
         if self._measured is None or now.at_ms - self._measured[0] >= REUSE_MS:
-            facts = self.process_facts()
-            self._measured = now.at_ms, {**facts, "usage": self._usage() | facts.get("usage", {})}
+            info = self.process_info()
+            self._measured = now.at_ms, {**info, "usage": self._usage() | info.get("usage", {})}
         return [
             {
                 **self._measured[1],

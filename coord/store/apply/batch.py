@@ -177,7 +177,7 @@ class ApplyContext:
     def keep(self, kind: int, session: int, seq: int, acked: int, outcome: Outcome) -> None:
         """Enter the current entry in the journal."""
         row = self.sessions.get(session) if session else None
-        address = b"" if row is None else row.facts.address.encode()
+        address = b"" if row is None else row.info.address.encode()
         spilled, changes, self._spilled = self._spilled, b"", 0
         if not spilled:
             spilled, changes = self.journal.spill(self.index, self.tree.row)

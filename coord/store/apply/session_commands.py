@@ -20,7 +20,7 @@ from coord.store.apply.retention import in_pages
 from coord.store.apply.write_parts import drop_parts
 from coord.store.tables.journal_rows import ADDRESS_CHARS_MAX
 from coord.store.tables.schema import CRC_BYTES, U64, successor, unseal
-from coord.store.tables.sessions import SessionDetails, SessionFacts, SessionRow, session_key
+from coord.store.tables.sessions import SessionDetails, SessionInfo, SessionRow, session_key
 
 
 def open_session(
@@ -34,8 +34,8 @@ def open_session(
     address = address[:ADDRESS_CHARS_MAX]
     attach = (index, ctx.wall_ms, address)
     details = SessionDetails(secret_hash, client, ctx.wall_ms, nonce=b"", attaches=(attach,))
-    facts = SessionFacts.of(index, timeout_ms, address, details)
-    row = SessionRow(facts, 1, 0, 0, (), 0, index)
+    info = SessionInfo.of(index, timeout_ms, address, details)
+    row = SessionRow(info, 1, 0, 0, (), 0, index)
     ctx.sessions.open(row)
     _write_row(ctx, row)
     ctx.keep(kind, index, 0, 0, (OK, None, ()))
@@ -59,11 +59,11 @@ def attach_session(
     if row is None:
         ctx.refuse(kind, session, 0, 0, SessionExpiredError("the session has ended"))
         return
-    facts = row.facts
-    if facts.details.nonce != nonce:
+    info = row.info
+    if info.details.nonce != nonce:
         attach = (ctx.index, ctx.wall_ms, address[:ADDRESS_CHARS_MAX])
         row = row._replace(
-            facts=facts.attached(nonce, timeout_ms, attach),
+            info=info.attached(nonce, timeout_ms, attach),
             generation=row.generation + 1,
             changed_index=ctx.index,
         )
@@ -152,7 +152,7 @@ def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[No
             yield
     if len(paths) > 10 * STEP_OPERATIONS:
         yield
-    facts, details = row.facts, row.facts.details
+    info, details = row.info, row.info.details
     due_ms = ctx.log_ms + ctx.limits.results_after_end_ms
     packed: bytes = msgpack.packb(
         {
@@ -160,11 +160,11 @@ def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[No
             "reason": reason,
             "generation": row.generation,
             "secret_hash": details.secret_hash,
-            "timeout_ms": facts.timeout_ms,
+            "timeout_ms": info.timeout_ms,
             "client": details.client,
-            "address": facts.address,
+            "address": info.address,
             "attaches": details.attaches,
-            "opened_revision": facts.id,
+            "opened_revision": info.id,
             "opened_wall_ms": details.opened_wall_ms,
             "ended_revision": ctx.index,
             "ended_wall_ms": ctx.wall_ms,

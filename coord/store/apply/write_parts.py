@@ -1,6 +1,6 @@
 """Collects the parts of a write that is too large for one log entry.
 
-Parts wait in the ``facts`` table, so snapshots and restarts keep them. Only a session's next write
+Parts wait in the ``info`` table, so snapshots and restarts keep them. Only a session's next write
 can have parts there. They are deleted when they are joined, when another write's first part
 arrives, or when the session ends.
 """

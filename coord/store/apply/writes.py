@@ -62,7 +62,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
             return at
         ctx.index = tree.index = index = first + at
         tree.index_packed = packed = index.to_bytes(8, "big")
-        facts, current, last, known, results, ephemerals, _ = (
+        info, current, last, known, results, ephemerals, _ = (
             live.get(session) or rows.get(session) or NOBODY
         )
         tree.session, tree.who = session, who
@@ -92,9 +92,9 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
             acked = known
         result = (code, index, body)
         live[session] = _new(
-            SessionRow, (facts, current, seq, acked, (*results, result), ephemerals, index)
+            SessionRow, (info, current, seq, acked, (*results, result), ephemerals, index)
         )
-        address = facts.address.encode()
+        address = info.address.encode()
         extra = b"" if who is None and not code else pack_extra(who, detail)
         sizes = len(address), len(extra)
         length = _ROW_BYTES + sizes[0] + sizes[1] + len(change)

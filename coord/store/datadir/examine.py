@@ -21,7 +21,7 @@ from coord.store.log.redo_environment import open_log_reader
 from coord.store.tables.journal_rows import block_key, rows_of
 from coord.store.tables.schema import CRC_BYTES, Tables, open_tables
 from coord.store.tables.state import load_state
-from coord.store.tables.tree_metadata import TreeFacts, read_facts
+from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 from coord.store.tables.znode_record import STAMPED
 
 
@@ -29,7 +29,7 @@ from coord.store.tables.znode_record import STAMPED
 class Contents:
     """What a tree holds. ``last_write_ms``: wall-clock time; 0 if nothing was ever written."""
 
-    facts: TreeFacts
+    metadata: TreeMetadata
     last_write_ms: int
     znodes: int
     ephemerals: int
@@ -67,7 +67,7 @@ def examine_backup(path: Path) -> Examined:
     except CorruptionError as error:
         return Examined(Diagnosis((Finding(path, str(error)),)))
     contents = _contents(open_image(path))
-    return Examined(Diagnosis((Finding(path),), cluster_id=contents.facts.cluster_id), contents)
+    return Examined(Diagnosis((Finding(path),), cluster_id=contents.metadata.cluster_id), contents)
 
 
 def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Examined:
@@ -84,7 +84,7 @@ def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Exami
                 log = _log_end(part.path)
             elif part.path.suffix == SNAPSHOT_SUFFIX:
                 found.append(_contents(open_image(part.path)))
-    newest = max(filter(None, found), key=lambda contents: contents.facts.index, default=None)
+    newest = max(filter(None, found), key=lambda contents: contents.metadata.index, default=None)
     return Examined(diagnosis, newest, log)
 
 
@@ -109,12 +109,14 @@ def _contents(env: Environment) -> Contents:
     with closing(env):
         tables = open_tables(env)
         with env.read() as txn:
-            facts, state = read_facts(env, txn), load_state(txn, tables)
-            assert state is not None, "read_facts found it"
+            metadata, state = read_metadata(env, txn), load_state(txn, tables)
+            assert state is not None, "read_metadata found it"
             counts = map(txn.count, (tables.nodes, tables.ephemerals, tables.sessions))
             znodes, ephemerals, sessions = counts
             size = state.size - state.history_size
-            return Contents(facts, last_write_ms(txn, tables), znodes, ephemerals, sessions, size)
+            return Contents(
+                metadata, last_write_ms(txn, tables), znodes, ephemerals, sessions, size
+            )
 
 
 def last_write_ms(txn: ReadTxn, tables: Tables) -> int:

@@ -34,7 +34,7 @@ from coord.store.engine.lmdb_kv import (
 )
 from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.recovery.snapshot_file import SnapshotFile, write_snapshot
-from coord.store.tables.tree_metadata import TreeFacts, read_facts
+from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 
 TREE_PREFIX: Final = "tree-"
 REVOKED_FILE: Final = "revoked.pem"
@@ -191,10 +191,10 @@ class DirectorySnapshotStorage:
         """Copy the state, describe it, make it durable, name it by its checksum."""
         assert isinstance(env, LmdbEnvironment)
         draft = self._directory / _DRAFT
-        facts = read_facts(env, txn)
+        metadata = read_metadata(env, txn)
         try:
             with env.copy(txn) as image:
-                write_snapshot(draft, image, facts)
+                write_snapshot(draft, image, metadata)
             written = SnapshotFile(draft)
             written.close()
             draft.rename(self._written(written.checksum))
@@ -230,7 +230,7 @@ class DirectorySnapshotStorage:
         except OSError as error:
             raise StorageError(f"{self._part(checksum)}: {error.strerror}") from error
 
-    def verify(self, meta: SnapshotMeta) -> TreeFacts:
+    def verify(self, meta: SnapshotMeta) -> TreeMetadata:
         """Check the file in a child, then that it is the one announced."""
         path = self._unverified(meta.checksum)
         self._check(path)
@@ -238,7 +238,7 @@ class DirectorySnapshotStorage:
         file.close()
         if file.meta != meta:
             raise CorruptionError(f"{path}: does not match the announced snapshot")
-        return file.facts
+        return file.metadata
 
     def keep(self, meta: SnapshotMeta) -> None:
         """Give the file its final name."""

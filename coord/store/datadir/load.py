@@ -37,7 +37,7 @@ from coord.store.tables.schema import CRC_BYTES, U64, PathKeys, blob_key, open_t
 from coord.store.tables.sessions import (
     SessionBatch,
     SessionDetails,
-    SessionFacts,
+    SessionInfo,
     SessionRow,
     SessionTable,
     session_key,
@@ -108,7 +108,7 @@ class Loader:
     def add_session(self, session: int, timeout_ms: int, secret: bytes, client: str) -> None:
         """Add an open session. Its timeout starts when the cluster first has a leader."""
         details = SessionDetails(sha256(secret).digest(), client, self._wall_ms, b"", ())
-        row = SessionRow(SessionFacts.of(session, timeout_ms, "", details), 1, 0, 0, (), 0, 0)
+        row = SessionRow(SessionInfo.of(session, timeout_ms, "", details), 1, 0, 0, (), 0, 0)
         self._put(self._tables.sessions, session_key(session), row.encode()[CRC_BYTES:])
 
     def add(

@@ -33,7 +33,7 @@ from coord.store.recovery.clean_shutdown import read_boot_id, why_unsafe
 from coord.store.recovery.snapshot_file import SnapshotFile
 from coord.store.recovery.space import RESERVE_FILE
 from coord.store.tables.schema import open_tables
-from coord.store.tables.tree_metadata import TreeFacts, read_facts
+from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 
 QUARANTINE: Final = "quarantine"
 _STAYS: Final = frozenset({LOCK_FILE, RESERVE_FILE, REVOKED_FILE, QUARANTINE})
@@ -79,7 +79,7 @@ def _cluster_of(snapshots: list[Finding]) -> bytes:
         if not finding.problem:
             file = SnapshotFile(finding.path)
             file.close()
-            return file.facts.cluster_id
+            return file.metadata.cluster_id
     return b""
 
 
@@ -154,10 +154,10 @@ class DirectoryDoctor:
         try:
             open_tables(env)
             with env.read() as txn:
-                facts: TreeFacts = read_facts(env, txn)
+                metadata: TreeMetadata = read_metadata(env, txn)
         finally:
             env.close()
-        return log.lost_since(facts.index, facts.term)
+        return log.lost_since(metadata.index, metadata.term)
 
     def _snapshot_files(self) -> list[Path]:
         return sorted((self._directory / SNAPSHOTS).glob("*" + SNAPSHOT_SUFFIX))

@@ -257,7 +257,7 @@ def _members(base: SnapshotFile | None, log: RaftLog | None) -> Membership:
     if log is not None:
         return log.initial_state()[1]
     assert base is not None, "a backup is a snapshot"
-    return base.facts.membership
+    return base.metadata.membership
 
 
 def _peers(source: Path, members: Membership) -> dict[NodeId, str]:

@@ -23,7 +23,7 @@ from coord.store.datadir.check_process import check_in_child, run_as_check
 from coord.store.engine.lmdb_kv import open_image
 from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.recovery.snapshot_file import SnapshotFile
-from coord.store.tables.tree_metadata import check_facts
+from coord.store.tables.tree_metadata import check_metadata
 
 
 def verify(path: Path) -> SnapshotFile:
@@ -36,7 +36,7 @@ def verify(path: Path) -> SnapshotFile:
         if problems:
             raise CorruptionError(f"{path}: {problems[0]} ({len(problems)} problems)")
         with closing(open_image(path)) as env:
-            check_facts(env, file.facts)
+            check_metadata(env, file.metadata)
         on_failure.pop_all()
     return file
 
@@ -51,13 +51,13 @@ def _check(arguments: Sequence[str]) -> str:
     if len(arguments) != 1:
         raise MisuseError("usage: python -m coord.store.datadir.verify_snapshot FILE")
     file = verify(Path(arguments[0]))
-    facts = file.facts
+    metadata = file.metadata
     report = {
-        "index": facts.index,
-        "term": facts.term,
-        "digest": f"{facts.digest:016x}",
-        "cluster": facts.cluster_id.hex(),
-        "history": facts.history_id,
+        "index": metadata.index,
+        "term": metadata.term,
+        "digest": f"{metadata.digest:016x}",
+        "cluster": metadata.cluster_id.hex(),
+        "history": metadata.history_id,
         "checksum": file.checksum.hex(),
         "length": file.length,
     }

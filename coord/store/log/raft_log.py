@@ -98,9 +98,9 @@ class RaftLog:
         self._name = env.name
         self._log: Table = env.table("log")
         self._meta: Table = env.table("meta")
-        self._facts: dict[bytes, bytes] = {}
+        self._meta_records: dict[bytes, bytes] = {}
         """The records of the table ``meta``, as they are or are about to be."""
-        self._facts_sum: int | None = None
+        self._meta_checksum: int | None = None
         self._turn = Lock()
         """Held while a transaction is written and becomes the view."""
         self._view: LogExtent
@@ -160,9 +160,11 @@ class RaftLog:
     def _commit_checksum(self, view: LogExtent) -> int:
         """By which this log knows the state that a commit left: all facts and the last run. Not 0,
         which stands for none."""
-        if self._facts_sum is None:
-            self._facts_sum = crc32(b"".join(self._facts[key] for key in sorted(self._facts)))
-        return crc32(view.tail, self._facts_sum) or 1
+        if self._meta_checksum is None:
+            self._meta_checksum = crc32(
+                b"".join(self._meta_records[key] for key in sorted(self._meta_records))
+            )
+        return crc32(view.tail, self._meta_checksum) or 1
 
     # --- Storage: reads of the loop -------------------------------------------------------------
 
@@ -444,8 +446,8 @@ class RaftLog:
         return LogExtent(Index(meta.index + 1), meta.index, (), meta)
 
     def _store(self, txn: WriteTxn, record: MetaRecord, value: Any) -> None:
-        encoded = self._facts[record.key] = record.encode(value)
-        self._facts_sum = None
+        encoded = self._meta_records[record.key] = record.encode(value)
+        self._meta_checksum = None
         txn.put(record.key, encoded, db=self._meta)
 
     def _end(self, txn: WriteTxn, view: LogExtent) -> None:
@@ -500,7 +502,7 @@ class RaftLog:
         value = txn.get(record.key, None, self._meta)
         if value is None:
             return None
-        self._facts[record.key] = value
+        self._meta_records[record.key] = value
         return record.decode(self._name, value)
 
     def _require(self, txn: ReadTxn, record: MetaRecord) -> Any:

@@ -12,7 +12,7 @@ from typing import Protocol
 from coord.raft.types import SnapshotMeta
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.recovery.clean_shutdown import FileIdentity
-from coord.store.tables.tree_metadata import TreeFacts
+from coord.store.tables.tree_metadata import TreeMetadata
 
 
 class TreeStorage(Protocol):
@@ -83,7 +83,7 @@ class SnapshotStorage(Protocol):
         """Make an arrived snapshot durable. Raises StorageError."""
         ...
 
-    def verify(self, meta: SnapshotMeta) -> TreeFacts:
+    def verify(self, meta: SnapshotMeta) -> TreeMetadata:
         """Check a snapshot that was written or has arrived, and that it is what ``meta`` says.
         Raises CorruptionError."""
         ...

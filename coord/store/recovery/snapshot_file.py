@@ -23,7 +23,7 @@ from coord.model.decoding import checked_fields, first_value_bytes, unpack
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import SnapshotMeta
 from coord.store.engine.durability import sync_data
-from coord.store.tables.tree_metadata import TreeFacts
+from coord.store.tables.tree_metadata import TreeMetadata
 
 SNAPSHOT_FORMAT: Final = 1
 """Raised when an older version could not read the file."""
@@ -35,17 +35,17 @@ _PAGE: Final = 4096
 _CHUNK_BYTES: Final = 1 << 20
 
 
-def encode_descriptor(facts: TreeFacts, image_bytes: int) -> bytes:
+def encode_descriptor(metadata: TreeMetadata, image_bytes: int) -> bytes:
     """The block behind an image of ``image_bytes``, without the SHA-256 that ends the file."""
-    packed: bytes = msgpack.packb([SNAPSHOT_FORMAT, image_bytes, facts.to_list()])
+    packed: bytes = msgpack.packb([SNAPSHOT_FORMAT, image_bytes, metadata.to_list()])
     size = len(packed) + _TAIL.size + _SHA_BYTES
     padding = -(image_bytes + size) % _PAGE
     return packed + bytes(padding) + _TAIL.pack(_MAGIC, image_bytes)
 
 
-def seal_snapshot(image: bytes, facts: TreeFacts) -> bytes:
+def seal_snapshot(image: bytes, metadata: TreeMetadata) -> bytes:
     """A whole snapshot file as bytes, for the in-memory twin."""
-    body = image + encode_descriptor(facts, len(image))
+    body = image + encode_descriptor(metadata, len(image))
     return body + hashlib.sha256(body).digest()
 
 
@@ -67,12 +67,12 @@ class SnapshotFile:
             raise StorageError(f"{path}: {error.strerror}") from error
         try:
             self.length = os.fstat(self._fd).st_size
-            self.image_bytes, self.facts = self._describe()
+            self.image_bytes, self.metadata = self._describe()
         except BaseException:
             os.close(self._fd)
             raise
 
-    def _describe(self) -> tuple[int, TreeFacts]:
+    def _describe(self) -> tuple[int, TreeMetadata]:
         tail_at = self.length - _TAIL.size - _SHA_BYTES
         if tail_at < 0:
             raise CorruptionError(f"{self.path}: too short for a snapshot")
@@ -90,8 +90,10 @@ class SnapshotFile:
     @property
     def meta(self) -> SnapshotMeta:
         """What raft says about it."""
-        facts = self.facts
-        return SnapshotMeta(facts.index, facts.term, facts.membership, self.checksum, self.length)
+        metadata = self.metadata
+        return SnapshotMeta(
+            metadata.index, metadata.term, metadata.membership, self.checksum, self.length
+        )
 
     def read(self, offset: int, size: int) -> bytes:
         """Up to ``size`` bytes at ``offset``. Raises StorageError."""
@@ -129,7 +131,7 @@ class SnapshotFile:
         os.close(self._fd)
 
 
-def write_snapshot(path: Path, image: BinaryIO, facts: TreeFacts) -> None:
+def write_snapshot(path: Path, image: BinaryIO, metadata: TreeMetadata) -> None:
     """Write an image as it is read; describe it, seal it with its SHA-256, make it durable.
 
     The disk gets it piece by piece: a commit of the log waits behind one of them, and not behind
@@ -140,7 +142,7 @@ def write_snapshot(path: Path, image: BinaryIO, facts: TreeFacts) -> None:
         while chunk := image.read(_CHUNK_BYTES):
             digest.update(chunk)
             _write_durably(file, chunk)
-        block = encode_descriptor(facts, file.tell())
+        block = encode_descriptor(metadata, file.tell())
         digest.update(block)
         _write_durably(file, block + digest.digest())
 
@@ -151,7 +153,7 @@ def _write_durably(file: BinaryIO, data: bytes) -> None:
     sync_data(file.fileno())
 
 
-def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeFacts, bytes]:
+def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeMetadata, bytes]:
     """Image, description and checksum of a snapshot held in memory. Raises CorruptionError."""
     tail_at = len(data) - _TAIL.size - _SHA_BYTES
     if tail_at < 0 or data[tail_at : tail_at + len(_MAGIC)] != _MAGIC:
@@ -161,11 +163,11 @@ def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeFacts, bytes]:
     if actual != checksum:
         raise CorruptionError(f"{name}: SHA-256 is {actual.hex()}, recorded {checksum.hex()}")
     image_bytes = _TAIL.unpack_from(data, tail_at)[1]
-    facts = _decode_descriptor(name, data[image_bytes:tail_at], image_bytes)
-    return data[:image_bytes], facts, checksum
+    metadata = _decode_descriptor(name, data[image_bytes:tail_at], image_bytes)
+    return data[:image_bytes], metadata, checksum
 
 
-def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeFacts:
+def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeMetadata:
     try:
         version, described_bytes, parts = checked_fields(
             unpack(block[: first_value_bytes(block)]), int, int, object
@@ -175,12 +177,12 @@ def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeFacts:
                 f"{name}: format {version} was written by a newer version; this one reads up to"
                 f" {SNAPSHOT_FORMAT}"
             )
-        facts = TreeFacts.from_list(parts)
+        metadata = TreeMetadata.from_list(parts)
     except ValueError as error:
         raise CorruptionError(f"{name}: cannot decode the snapshot metadata: {error}") from error
     if described_bytes != image_bytes:
         raise CorruptionError(f"{name}: the snapshot metadata does not match the file")
-    return facts
+    return metadata
 
 
 def _feed(digest: Any, file: SnapshotFile, end: int, fd: int | None = None) -> None:

@@ -367,11 +367,11 @@ class SnapshotStore:
                 # nobody added to was removed.
                 raise CorruptionError("the received snapshot is missing or incomplete")
             storage.sync(meta.checksum)
-            facts = storage.verify(meta)
+            metadata = storage.verify(meta)
         except (CorruptionError, NewerFormatError):
             storage.discard(meta.checksum)
             raise
-        if self._log.cluster_id not in {None, facts.cluster_id}:
+        if self._log.cluster_id not in {None, metadata.cluster_id}:
             storage.discard(meta.checksum)
             raise ForeignDataError("the received snapshot belongs to another cluster")
         storage.keep(meta)

@@ -36,7 +36,7 @@ class SessionDetails(NamedTuple):
     attaches: tuple[tuple[int, int, str], ...]
 
 
-class SessionFacts(NamedTuple):
+class SessionInfo(NamedTuple):
     """What changes only when a session is attached.
 
     ``packed``: its details in msgpack. Every node holds every session: unpacked they take three
@@ -58,12 +58,12 @@ class SessionFacts(NamedTuple):
         """The rest of them."""
         return SessionDetails(*msgpack.unpackb(self.packed, use_list=False))
 
-    def attached(self, nonce: bytes, timeout_ms: int, attach: tuple[int, int, str]) -> SessionFacts:
+    def attached(self, nonce: bytes, timeout_ms: int, attach: tuple[int, int, str]) -> SessionInfo:
         """The facts after another attach."""
         old = self.details
         attaches = (*old.attaches, attach)[-ATTACHES_KEPT:]
         details = old._replace(nonce=nonce, attaches=attaches)
-        return SessionFacts.of(self.id, timeout_ms, attach[2], details)
+        return SessionInfo.of(self.id, timeout_ms, attach[2], details)
 
 
 class SessionRow(NamedTuple):
@@ -74,7 +74,7 @@ class SessionRow(NamedTuple):
     name; it is counted, not stored.
     """
 
-    facts: SessionFacts
+    info: SessionInfo
     generation: int
     last_seq: int
     acked: int
@@ -85,32 +85,32 @@ class SessionRow(NamedTuple):
     @property
     def id(self) -> int:
         """Index of the entry that opened it."""
-        return self.facts.id
+        return self.info.id
 
     @property
     def timeout_ms(self) -> int:
         """Silence after which the leader may end it."""
-        return self.facts.timeout_ms
+        return self.info.timeout_ms
 
     @property
     def secret_hash(self) -> bytes:
         """SHA-256 of the secret that lets a client attach."""
-        return self.facts.details.secret_hash
+        return self.info.details.secret_hash
 
     @property
     def address(self) -> str:
         """Where its client connected from last."""
-        return self.facts.address
+        return self.info.address
 
     @property
     def client(self) -> str:
         """What the client calls itself."""
-        return self.facts.details.client
+        return self.info.details.client
 
     @property
     def opened_revision(self) -> int:
         """Same number as ``id``."""
-        return self.facts.id
+        return self.info.id
 
     @property
     def result_bytes(self) -> int:
@@ -126,7 +126,7 @@ class SessionRow(NamedTuple):
     def finish(self, seq: int, acked: int, result: Result) -> SessionRow:
         """The row once write ``seq`` has been applied with ``result``; results that the client
         says it has are forgotten."""
-        facts, generation, last_seq, known, results, ephemerals, _ = self
+        info, generation, last_seq, known, results, ephemerals, _ = self
         assert seq == last_seq + 1, "a session's writes are applied in order"
         if acked > known:
             acked = acked if acked < last_seq else last_seq  # Faster than min().
@@ -135,25 +135,25 @@ class SessionRow(NamedTuple):
             acked = known
         return _new(
             SessionRow,
-            (facts, generation, seq, acked, (*results, result), ephemerals, result[1]),
+            (info, generation, seq, acked, (*results, result), ephemerals, result[1]),
         )
 
     def encode(self) -> bytes:
         """The record in table ``sessions``, with room for its checksum."""
         state = (self.generation, self.last_seq, self.acked, self.results, self.changed_index)
-        packed: bytes = msgpack.packb((self.facts, *state))
+        packed: bytes = msgpack.packb((self.info, *state))
         return NO_CRC + packed
 
     @classmethod
     def decode(cls, record: bytes) -> SessionRow:
         """Inverse of :meth:`encode`; ``ephemerals`` is 0 until counted."""
-        facts, generation, last_seq, acked, results, changed_index = msgpack.unpackb(
+        info, generation, last_seq, acked, results, changed_index = msgpack.unpackb(
             record[CRC_BYTES:], use_list=False
         )
-        return cls(SessionFacts(*facts), generation, last_seq, acked, results, 0, changed_index)
+        return cls(SessionInfo(*info), generation, last_seq, acked, results, 0, changed_index)
 
 
-NOBODY: Final = SessionRow(SessionFacts(0, 0, "", b""), -1, 0, 0, (), 0, 0)
+NOBODY: Final = SessionRow(SessionInfo(0, 0, "", b""), -1, 0, 0, (), 0, 0)
 """Stands for a session that is not open. No command names generation −1."""
 
 _new: Final = tuple.__new__
@@ -230,7 +230,7 @@ class SessionBatch:
 
     def put(self, row: SessionRow) -> None:
         """Replace a session's row."""
-        self.live[row.facts.id] = row
+        self.live[row.info.id] = row
 
     def open(self, row: SessionRow) -> None:
         """A session was opened."""

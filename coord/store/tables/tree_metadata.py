@@ -26,7 +26,7 @@ FIRST_HISTORY: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class TreeFacts:
+class TreeMetadata:
     """Everything that identifies a state of the tree."""
 
     layout: int
@@ -60,7 +60,7 @@ class TreeFacts:
         return cls(layout, cluster_id, history_id, index, term, members, digest)
 
 
-def read_facts(env: Environment, txn: ReadTxn) -> TreeFacts:
+def read_metadata(env: Environment, txn: ReadTxn) -> TreeMetadata:
     """The facts of the state that ``txn`` sees. The tables must have been opened before it began.
 
     Raises CorruptionError, NewerFormatError.
@@ -82,7 +82,7 @@ def read_facts(env: Environment, txn: ReadTxn) -> TreeFacts:
         raise CorruptionError(
             f"{env.name}: table facts: cannot decode a record: {error}"
         ) from error
-    return TreeFacts(
+    return TreeMetadata(
         FORMAT_VERSION,
         cluster_id,
         history_id,
@@ -115,14 +115,14 @@ def check_records(env: Environment) -> None:
         )
 
 
-def check_facts(env: Environment, expected: TreeFacts) -> None:
+def check_metadata(env: Environment, expected: TreeMetadata) -> None:
     """Raise CorruptionError unless the environment is the state ``expected`` describes: its own
     facts, and the digest recomputed from every record."""
     open_tables(env)
     with env.read() as txn:
-        found = read_facts(env, txn)
+        found = read_metadata(env, txn)
         digest, _ = digest_of(env, txn)
-    for name in (field.name for field in fields(TreeFacts)):
+    for name in (field.name for field in fields(TreeMetadata)):
         promised, actual = getattr(expected, name), getattr(found, name)
         if promised != actual:
             raise CorruptionError(f"{env.name}: {name} is {actual!r}, described as {promised!r}")

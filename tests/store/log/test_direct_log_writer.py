@@ -97,7 +97,7 @@ def test_nothing_is_there_before_it_is_durable(bench: Bench) -> None:
     assert bench.log.last_index() == 1
 
 
-def test_a_fact_waits_for_what_is_on_its_way(bench: Bench) -> None:
+def test_a_metadata_write_waits_for_what_is_on_its_way(bench: Bench) -> None:
     """It is written here and now, behind it; the report of what it waited for still comes."""
     for index in range(1, 40):
         bench.submit(index)

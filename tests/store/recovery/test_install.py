@@ -249,7 +249,7 @@ def test_another_transfer_replaces_an_unfinished_one(kind: Kind) -> None:
     store.close(clean=True)
 
 
-def test_impossible_facts_are_refused(kind: Kind) -> None:
+def test_impossible_metadata_is_refused(kind: Kind) -> None:
     """A peer's mistake is an error of that transfer only."""
     machine, store = follower(kind)
     receive = store.snapshots.receive_chunk

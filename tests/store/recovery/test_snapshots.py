@@ -24,7 +24,7 @@ from coord.store.recovery.snapshot_file import SnapshotFile, open_sealed, seal_s
 from coord.store.recovery.snapshot_store import RETRY_CHECKS
 from coord.store.store import MemberStore
 from coord.store.tables.schema import seal
-from coord.store.tables.tree_metadata import TreeFacts
+from coord.store.tables.tree_metadata import TreeMetadata
 from tests.store.log_fixtures import MEMBERS
 from tests.store.store_fixtures import (
     CLUSTER,
@@ -40,7 +40,7 @@ from tests.store.store_fixtures import (
     take,
 )
 
-FACTS = TreeFacts(1, b"cluster", 1, Index(7), Term(2), MEMBERS, 0xABCDEF)
+METADATA = TreeMetadata(1, b"cluster", 1, Index(7), Term(2), MEMBERS, 0xABCDEF)
 
 
 @pytest.fixture(params=["directory", "simulated"])
@@ -413,10 +413,10 @@ def test_the_file_describes_itself(tmp_path: Path) -> None:
     path, meta = snapshot_of(tmp_path)
     file = SnapshotFile(path)
     assert file.meta == meta
-    assert file.facts.cluster_id == CLUSTER
-    assert (file.facts.layout, file.facts.history_id) == (1, 1)
+    assert file.metadata.cluster_id == CLUSTER
+    assert (file.metadata.layout, file.metadata.history_id) == (1, 1)
     assert path.stat().st_size == file.image_bytes + 4096
-    assert verify(path).facts == file.facts
+    assert verify(path).metadata == file.metadata
     file.close()
 
 
@@ -483,8 +483,8 @@ def test_a_description_of_another_state_is_found(tmp_path: Path) -> None:
         ({"cluster_id": b"x"}, "cluster_id is"),
         ({"membership": Membership()}, "membership is"),
     ):
-        facts = replace(file.facts, **change)
-        path.write_bytes(seal_snapshot(image, facts))
+        metadata = replace(file.metadata, **change)
+        path.write_bytes(seal_snapshot(image, metadata))
         with pytest.raises(CorruptionError, match=message):
             verify(path)
     file.close()
@@ -569,7 +569,7 @@ def test_a_newer_snapshot_format_is_refused(
 ) -> None:
     """A file of a later version says so."""
     monkeypatch.setattr(snapshot_file, "SNAPSHOT_FORMAT", 2)
-    data = seal_snapshot(b"image" * 1000, FACTS)
+    data = seal_snapshot(b"image" * 1000, METADATA)
     monkeypatch.undo()
     path = tmp_path / "file"
     path.write_bytes(data)
@@ -585,11 +585,11 @@ def test_a_newer_snapshot_format_is_refused(
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 8191, 100_000])
-def test_sealing_keeps_image_and_facts(size: int) -> None:
+def test_sealing_keeps_image_and_metadata(size: int) -> None:
     """What is sealed is what is opened; the whole is a number of pages, but for a ragged image."""
     image = bytes(range(256)) * (size // 256 + 1)
-    data = seal_snapshot(image[:size], FACTS)
-    assert open_sealed("snapshot", data) == (image[:size], FACTS, data[-32:])
+    data = seal_snapshot(image[:size], METADATA)
+    assert open_sealed("snapshot", data) == (image[:size], METADATA, data[-32:])
     assert len(data) % 4096 == 0
 
 

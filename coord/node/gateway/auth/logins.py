@@ -91,8 +91,8 @@ class Logins:
             return
         if (now_ms := self._clock.monotonic_ms()) >= self._next_warning_ms:
             self._next_warning_ms = now_ms + LOG_INTERVAL_MS
-            facts = {"address": conn.address, "ensemble": clip(name)}
-            log.warning("refused a client that expects another ensemble", extra=facts)
+            fields = {"address": conn.address, "ensemble": clip(name)}
+            log.warning("refused a client that expects another ensemble", extra=fields)
         error = AuthFailedError("this server belongs to another ensemble")
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
         if not conn.is_zookeeper:  # After AuthFailed, its client would not try another server.

@@ -52,8 +52,8 @@ class SaslLogins:
             self._replies.send(conn, conn.codec.reply(xid, 0, (token,)))
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
-        facts = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
-        log.warning("SASL login failed", extra=facts)
+        fields = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
+        log.warning("SASL login failed", extra=fields)
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
         if self._logins.continues_without_sasl(conn, xid, error):
             return

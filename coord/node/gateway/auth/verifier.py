@@ -198,8 +198,8 @@ class Verifier:
         def checked(outcome: KerberosOutcome) -> None:
             assert not isinstance(outcome, bytes)
             if isinstance(outcome, CoordError):
-                facts = {"address": address, "reason": str(outcome)}
-                log.warning("Kerberos login failed", extra=facts)
+                fields = {"address": address, "reason": str(outcome)}
+                log.warning("Kerberos login failed", extra=fields)
             done(outcome)
 
         acceptor = self._settings.kerberos

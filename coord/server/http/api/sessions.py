@@ -70,7 +70,7 @@ async def listed(call: Call) -> web.StreamResponse:
 
 
 def _open_fields(call: Call, row: SessionRow) -> dict[str, Any]:
-    details = row.facts.details
+    details = row.info.details
     return {
         "session": row.id,
         "address": row.address,
@@ -144,8 +144,8 @@ async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
     conn = call.node.gateway.attached.get(row.id)
     return {
         **_open_fields(call, row),
-        "attaches": [_attach(*each) for each in row.facts.details.attaches],
-        "leaders": _leaders_since(call, row.facts.details.opened_wall_ms),
+        "attaches": [_attach(*each) for each in row.info.details.attaches],
+        "leaders": _leaders_since(call, row.info.details.opened_wall_ms),
         **await _owned(call, paths, row.ephemerals),
         "watches": None if conn is None else await _watched(call, conn),
     }
