@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.raft.types import Index, LogSlice, Term
-from coord.raft.unstable import Tail, cut_to_bytes, joined, payload_bytes, sub_slice
+from coord.raft.unstable import Tail, joined, limit_to_bytes, payload_bytes, sub_slice
 from coord.raft.violation import InvariantViolation, require
 
 if TYPE_CHECKING:
@@ -204,7 +204,7 @@ class RaftLog:
                 entries = self.tail.slice_at(first)
                 entries = sub_slice(entries, first, Index(min(entries.last, limit)))
                 size = payload_bytes(entries)
-                batch = [entries if size <= max_bytes else cut_to_bytes(entries, max_bytes)]
+                batch = [entries if size <= max_bytes else limit_to_bytes(entries, max_bytes)]
                 max_bytes -= size
             slices += batch
             self.cursor = batch[-1].last

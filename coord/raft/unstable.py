@@ -34,7 +34,7 @@ def payload_bytes(entries: LogSlice) -> int:
     return sum(map(len, entries.payloads))
 
 
-def cut_to_bytes(entries: LogSlice, max_bytes: int) -> LogSlice:
+def limit_to_bytes(entries: LogSlice, max_bytes: int) -> LogSlice:
     """The longest prefix of a run within ``max_bytes`` of payload, at least one entry."""
     if payload_bytes(entries) <= max_bytes:
         return entries
@@ -152,7 +152,7 @@ class Tail:
         if entries.first < first:
             entries = sub_slice(entries, first, entries.last)
         if size > max_bytes:
-            entries = cut_to_bytes(entries, max_bytes)
+            entries = limit_to_bytes(entries, max_bytes)
             return entries, payload_bytes(entries)
         stop = at + 1
         while stop < len(self._slices) and joins(entries, self._slices[stop]):

@@ -137,9 +137,9 @@ class MemberStore:
         self.log.join(cluster_id)
         self._keeper.adopt_cluster()
 
-    def cut_limit(self) -> Index:
-        """The log may be cut before this entry (see SnapshotStore.cut_limit)."""
-        return self.snapshots.cut_limit()
+    def compaction_limit(self) -> Index:
+        """The log may be cut before this entry (see SnapshotStore.compaction_limit)."""
+        return self.snapshots.compaction_limit()
 
     def writes_allowed(self) -> bool:
         """User writes may be taken: there is disk space and quota. Cheap."""

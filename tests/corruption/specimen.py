@@ -223,7 +223,7 @@ def make_specimen(directory: Path) -> Specimen:
         catch_up(store)
         if number in _SNAPSHOT_AFTER:
             _take_snapshot(store, loop)
-            store.log.write([LogWrite(cut_before=store.cut_limit())])
+            store.log.write([LogWrite(compact_before=store.compaction_limit())])
         store.machine.flush_tree()
         tree = f"tree-{store.log.shutdown_marker.generation}"
         for name in (f"{LOG}/{DATA_FILE}", f"{LOG}/{REDO_FILE}", f"{tree}/{DATA_FILE}"):

@@ -2,7 +2,7 @@
 
     python -m tests.crash                         # all that is promised; a whole server on 102
     python -m tests.crash --images 300 --serve 0  # fewer, spread over all workloads
-    python -m tests.crash --workload log_cuts --images 300 --only 17 --keep DIR
+    python -m tests.crash --workload log_compactions --images 300 --only 17 --keep DIR
     python -m tests.crash --controls              # break the store: each must be found
 
 Needs gcc, and root or user namespaces (the boot id is changed in a mount namespace). Exit code 1 if

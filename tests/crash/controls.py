@@ -61,7 +61,7 @@ CONTROLS: Final[dict[str, Control]] = {
         "    sync_data(file.fileno())\n",
         "",
         is_recorded=True,
-        workload="log_cuts",
+        workload="log_compactions",
     ),
     "names-not-synced": Control(
         "coord.store.engine.lmdb_kv",

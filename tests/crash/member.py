@@ -185,9 +185,9 @@ class Recorded:
         self.append(*payloads)
         self.apply()
 
-    def cut(self) -> None:
+    def compact(self) -> None:
         """Cut the log as far as snapshots allow, and delete all that lies below."""
-        self.commit(LogWrite(cut_before=self.store.cut_limit()))
+        self.commit(LogWrite(compact_before=self.store.compaction_limit()))
         while self.store.log.has_backlog:
             self.store.log.write([])
 

@@ -53,9 +53,9 @@ class LogState:
             state = replace(state, hard_state=tuple(write["hard_state"]))
         if write.get("membership") is not None:
             state = replace(state, membership=write["membership"])
-        cut = write.get("cut_before")
-        if cut is not None and cut - 1 > state.marker[0]:
-            state = replace(state, marker=(cut - 1, state.history[cut - 2][0]))
+        before = write.get("compact_before")
+        if before is not None and before - 1 > state.marker[0]:
+            state = replace(state, marker=(before - 1, state.history[before - 2][0]))
         if write.get("install"):
             state = state._installed(**write["install"])
         return state
@@ -156,8 +156,8 @@ def pack_write(write: LogWrite) -> dict[str, Any]:
         packed["hard_state"] = [write.hard_state.term, write.hard_state.vote]
     if write.membership is not None:
         packed["membership"] = write.membership.encode()
-    if write.cut_before is not None:
-        packed["cut_before"] = write.cut_before
+    if write.compact_before is not None:
+        packed["compact_before"] = write.compact_before
     return packed
 
 

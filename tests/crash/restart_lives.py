@@ -49,7 +49,7 @@ def rebuilt_from_a_snapshot(member: Recorded) -> None:
         for _ in range(2):
             member.do(*member.sets(20))
             member.take()
-        member.cut()
+        member.compact()
         member.do(*member.sets(3))
         member.stop(clean=False)
         member.open(f"boot {boot}")

@@ -27,22 +27,22 @@ def snapshots_checked_by_a_child(member: Recorded) -> None:
     for _ in range(2):
         member.do(*member.sets(30, 300))
         member.take()
-        member.cut()
+        member.compact()
 
 
 @workload
-def log_cuts(member: Recorded) -> None:
+def log_compactions(member: Recorded) -> None:
     """After each snapshot the log is cut behind the older of two."""
     founded(member)
     for _ in range(8):
         for _ in range(5):
             member.do(*member.sets(8))
         member.take()
-        member.cut()
+        member.compact()
 
 
 @workload
-def long_cut(member: Recorded) -> None:
+def long_compaction(member: Recorded) -> None:
     """So much is cut at once that it is deleted in several transactions, with writes between."""
     founded(member)
     for _ in range(700):
@@ -51,20 +51,20 @@ def long_cut(member: Recorded) -> None:
     member.take()
     member.do(*member.sets(20))
     member.take()
-    member.commit(LogWrite(cut_before=member.store.cut_limit()))
+    member.commit(LogWrite(compact_before=member.store.compaction_limit()))
     for _ in range(8):
         member.append(*member.sets(1))
     member.apply()
 
 
 @workload
-def truncation_after_a_cut(member: Recorded) -> None:
+def truncation_after_compaction(member: Recorded) -> None:
     """What lies behind a snapshot gives way; what it covers does not."""
     founded(member)
     for term in range(2, 8):
         member.do(*member.sets(25))
         member.take()
-        member.cut()
+        member.compact()
         kept = member.last
         member.append(*member.sets(6))
         member.vote(term)
@@ -85,7 +85,7 @@ def snapshot_while_writing(member: Recorded) -> None:
         member.settle()
         assert not isinstance(taken[0], BaseException), taken
         member.apply()
-        member.cut()
+        member.compact()
 
 
 @workload
@@ -111,7 +111,7 @@ def install_over_another_history(member: Recorded) -> None:
     for _ in range(3):
         member.do(*member.sets(20))
         member.take()
-        member.cut()
+        member.compact()
 
 
 @workload

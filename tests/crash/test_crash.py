@@ -27,7 +27,7 @@ THEMES = (
     "grouped_by_a_thread",
     "truncation_inside_a_slice",
     "expiry",
-    "log_cuts",
+    "log_compactions",
     "install_over_another_history",
     "clean_restarts",
     "rebuilt_from_a_snapshot",

@@ -148,7 +148,7 @@ def test_a_part_of_a_page_is_written_into_what_the_process_sees() -> None:
     assert log_of(whole(disk)) == newest
 
 
-def test_what_was_cut_off_may_come_back() -> None:
+def test_what_was_truncated_may_come_back() -> None:
     """Until the file is synced."""
     disk = with_log(written(0, page("a")), *synced(), record(TRUNCATED, LOG, FILE, 100))
     assert logs(disk) == {page("a"), b"a" * 100}

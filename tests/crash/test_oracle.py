@@ -18,7 +18,7 @@ WRITES = [
     LogWrite([LogSlice(Index(2), Term(1), EntryKind.NORMAL, [entry(at) for at in range(9)])]),
     LogWrite(hard_state=HardState(Term(2), NodeId(3))),
     LogWrite([LogSlice(Index(6), Term(2), EntryKind.NORMAL, [b"x", b"y"])], membership=MEMBERS),
-    LogWrite(cut_before=Index(5)),
+    LogWrite(compact_before=Index(5)),
     LogWrite(install=snapshot(20)),
 ]
 
@@ -54,7 +54,7 @@ def written(count: int) -> RaftLog:
     first = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [MEMBERS.encode()])
     log.bootstrap(CLUSTER, first, MEMBERS)
     for write in WRITES[:count]:
-        if write.cut_before is not None:
+        if write.compact_before is not None:
             log.set_snapshot(snapshot(7))
         log.write([write])
     return log

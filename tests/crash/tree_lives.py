@@ -79,7 +79,7 @@ def expiry(member: Recorded) -> None:
         member.do(member.expiry(session))
         if turn % 3 == 1:
             member.take()
-            member.cut()
+            member.compact()
         if turn % 2:
             member.do(member.expiry(other))
 

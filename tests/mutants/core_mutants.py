@@ -205,7 +205,7 @@ LOG: Final = (
         _LOG,
         "for key in list(txn.scan_keys(self._log, key_of(index))):",
         "for key in list(txn.scan_keys(self._log, key_of(index)))[:1]:",
-        "cut-back",
+        "truncation",
     ),
     one(
         "straddling-slice-removed",

@@ -162,7 +162,7 @@ _LOGS: Final = {
         },
         knobs=_SHORT_LOGS,
     ),
-    "cut-back": Focus(
+    "truncation": Focus(
         scripts=(
             (
                 Step("diverge", length_ms=(1_300, 1_900)),

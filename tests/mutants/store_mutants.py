@@ -263,9 +263,9 @@ RECOVERY: Final = (
         "unfinished-installs",
     ),
     Mutant(
-        "cut-behind-newest-snapshot",
+        "compacted-behind-newest-snapshot",
         (16, 42),
-        "the log is cut behind what is applied and covered only",
+        "the log is compacted behind what is applied and covered only",
         (
             Edit(
                 "coord.store.recovery.snapshot_store",

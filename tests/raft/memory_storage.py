@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from coord.raft.ready import Ready
 from coord.raft.types import EntryKind, HardState, Index, LogSlice, Membership, SnapshotMeta, Term
-from coord.raft.unstable import cut_to_bytes, sub_slice
+from coord.raft.unstable import limit_to_bytes, sub_slice
 
 NOTHING = HardState()
 
@@ -63,7 +63,7 @@ class MemoryStorage:
         found: list[LogSlice] = []
         while first <= last and (max_bytes > 0 or not found):
             entries = self._slice_at(first)
-            entries = cut_to_bytes(
+            entries = limit_to_bytes(
                 sub_slice(entries, first, Index(min(entries.last, last))), max_bytes
             )
             found.append(entries)

@@ -20,7 +20,7 @@ from coord.raft import (
     Term,
 )
 from coord.raft.log import HANDED_OUT_MAX, RaftLog
-from coord.raft.unstable import Tail, cut_to_bytes, joined, sub_slice
+from coord.raft.unstable import Tail, joined, limit_to_bytes, sub_slice
 from tests.raft.lab import make_slice
 from tests.raft.memory_storage import MemoryStorage
 
@@ -37,7 +37,7 @@ class LogMachine(RuleBasedStateMachine):
         self.log = RaftLog(self.storage, CONFIG, Index(0))
         self.model: list[tuple[int, bytes]] = []
         self.writes: list[list[LogSlice]] = []
-        self.cut = 0
+        self.compacted = 0
         self.applied: list[bytes] = []
         self.term = 1
         self.serial = 0
@@ -94,18 +94,18 @@ class LogMachine(RuleBasedStateMachine):
     def compact(self, keep: int) -> None:
         """The log is cut behind what is applied."""
         index = self.log.applied - keep
-        if index <= self.cut or index > self.storage.last_index():
+        if index <= self.compacted or index > self.storage.last_index():
             return
         self.log.compact(Index(index + 1))
         term = Term(self.model[index - 1][0])
         self.storage.compact(SnapshotMeta(Index(index), term, Membership()))
-        self.cut = index
+        self.compacted = index
 
     @rule(start=st.floats(0, 1), max_bytes=st.integers(1, 40))
     def read(self, start: float, max_bytes: int) -> None:
         """What a follower would be sent."""
-        first = self.cut + 1 + int(start * (len(self.model) - self.cut - 1))
-        if not self.cut < first <= len(self.model):
+        first = self.compacted + 1 + int(start * (len(self.model) - self.compacted - 1))
+        if not self.compacted < first <= len(self.model):
             return
         found, _ = self.log.entries(Index(first), max_bytes)
         expected = self.model[first - 1 : found.last]
@@ -115,12 +115,12 @@ class LogMachine(RuleBasedStateMachine):
     def find(self, index: int, term: int) -> None:
         """Back-off finds the last entry of a term not above the one asked for."""
         found = self.log.find_at_most(Index(index), Term(term))
-        if index < self.cut:
+        if index < self.compacted:
             assert found == index
             return
         last = min(index, len(self.model))
-        fits = [i for i in range(self.cut + 1, last + 1) if self.model[i - 1][0] <= term]
-        assert found == max(fits, default=self.cut)
+        fits = [i for i in range(self.compacted + 1, last + 1) if self.model[i - 1][0] <= term]
+        assert found == max(fits, default=self.compacted)
 
     @invariant()
     def same(self) -> None:
@@ -129,7 +129,7 @@ class LogMachine(RuleBasedStateMachine):
             return
         log = self.log
         assert log.last == len(self.model)
-        for index in range(self.cut, len(self.model) + 2):
+        for index in range(self.compacted, len(self.model) + 2):
             inside = 1 <= index <= len(self.model)
             assert log.term(Index(index)) == (
                 self.model[index - 1][0] if inside else 0 if index == 0 else None
@@ -164,13 +164,13 @@ def test_first_conflict(incoming: LogSlice, conflict: int | None) -> None:
     assert log.first_conflict(incoming) == conflict
 
 
-def test_cutting_keeps_at_least_one_entry() -> None:
+def test_limiting_keeps_at_least_one_entry() -> None:
     """An entry larger than the limit travels alone."""
     whole = make_slice(5, 1, b"xxxx", b"y", b"z")
 
-    assert cut_to_bytes(whole, 3).payloads == [b"xxxx"]
-    assert cut_to_bytes(whole, 5).payloads == [b"xxxx", b"y"]
-    assert cut_to_bytes(whole, 6) is whole
+    assert limit_to_bytes(whole, 3).payloads == [b"xxxx"]
+    assert limit_to_bytes(whole, 5).payloads == [b"xxxx", b"y"]
+    assert limit_to_bytes(whole, 6) is whole
 
 
 def test_sub_slices_are_made_without_copying_the_whole() -> None:

@@ -367,7 +367,7 @@ def test_a_window_full_of_lost_messages_recovers() -> None:
     assert lab.peers[2].applied == [b"a", b"b"]
 
 
-def test_large_batches_are_cut_to_size() -> None:
+def test_large_batches_are_limited_in_size() -> None:
     """One AppendEntries carries at most ``max_slice_bytes``, but always an entry."""
     lab = Lab(3, max_slice_bytes=100)
     lab.elect(1)

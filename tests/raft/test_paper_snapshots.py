@@ -99,7 +99,7 @@ def test_a_transfer_resumes_where_it_stopped() -> None:
     assert transfer(lab, have=DATA[:6]) == [(0, 0), (6, 4)]
 
 
-def test_a_window_full_of_lost_messages_that_were_cut_from_the_log_ends() -> None:
+def test_a_window_full_of_lost_messages_that_were_compacted_ends() -> None:
     """No question about the last of them can be put any more: the snapshot is needed anyway."""
     lab, meta = behind(max_inflight=1)
 
@@ -211,7 +211,7 @@ def test_without_a_snapshot_the_leader_waits_for_one() -> None:
     assert [s.meta for s in lab.sent(m.InstallSnapshot)] == [meta]
 
 
-def test_a_snapshot_cut_again_meanwhile_is_followed_by_a_newer_one() -> None:
+def test_a_snapshot_outdated_by_compaction_meanwhile_is_followed_by_a_newer_one() -> None:
     """A follower that installed a snapshot the log no longer continues gets the next one."""
     lab, _ = behind()
     offer(lab)

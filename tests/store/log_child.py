@@ -43,7 +43,7 @@ def main() -> None:
         if step % 11 == 0:
             covered = last - count
             log.set_snapshot(snapshot(covered, log.term(Index(covered)) or 0))
-            write.cut_before = Index(covered - 20)
+            write.compact_before = Index(covered - 20)
         writer.submit(write, finished.put)
         error = finished.get()
         assert error is None, error

@@ -37,7 +37,7 @@ def main() -> None:
         payloads = [entry(first + at - 2) for at in range(1 + step % 30)]
         write = LogWrite([LogSlice(first, Term(1), EntryKind.NORMAL, payloads)])
         if step % 7 == 6:
-            write.cut_before = store.cut_limit()
+            write.compact_before = store.compaction_limit()
         writer.submit(write, finished.put)
         error = finished.get()
         assert error is None, error

@@ -17,8 +17,8 @@ from coord.model.errors import (
 from coord.model.limits import KIB
 from coord.node.scheduler import Job, Priority
 from coord.raft import Index, LogSlice
-from coord.raft.unstable import cut_to_bytes, payload_bytes
-from coord.store.apply.state_machine import cut_batch
+from coord.raft.unstable import limit_to_bytes, payload_bytes
+from coord.store.apply.state_machine import split_batch
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -268,10 +268,10 @@ class Applier:
         del self._committed[: len(taken)]
         if room < 0 and len(taken) == 1:
             whole = taken[0]
-            head = taken[0] = cut_to_bytes(whole, APPLY_BYTES_MAX)
+            head = taken[0] = limit_to_bytes(whole, APPLY_BYTES_MAX)
             if head.last < whole.last:
                 self._committed.insert(0, _after(whole, head.last))
-        taken, rest = cut_batch(taken)
+        taken, rest = split_batch(taken)
         self._committed[:0] = rest
         return taken
 

@@ -87,7 +87,7 @@ class Housekeeping:
                 self.snapshots_taken += 1
                 self.last_error = None
                 self._driver.raft.snapshot_available()
-                self.cut_log()
+                self.compact_log()
             # Raft may have the snapshot to send, or the applier a failed flush to retry.
             self._driver.applier.wake()
             on_done(outcome)
@@ -97,13 +97,13 @@ class Housekeeping:
         if not self._store.snapshots.take(done, flush=self._store.tree.flushed_index < index):
             on_done(StorageError("a snapshot from the leader is being installed"))
 
-    def cut_log(self) -> None:
+    def compact_log(self) -> None:
         """Drop what a verified snapshot covers and no follower is being sent."""
-        first = self._store.cut_limit()
+        first = self._store.compaction_limit()
         if first <= self._store.log.first_index():
             return
         self._driver.raft.compacted(first)  # From here on the core reads nothing below.
-        self._write(LogWrite(cut_before=first))
+        self._write(LogWrite(compact_before=first))
 
     def settle(self) -> bool:
         """Once the others know this node for good it is nobody's guest any more; True if that

@@ -238,7 +238,7 @@ class StateMachine:
         while rest:
             if self.must_flush:
                 self.flush_tree()
-            now, rest = cut_batch(rest)
+            now, rest = split_batch(rest)
             applied = to_end(self.apply_steps(now))
             if batch is None:
                 batch = applied
@@ -252,7 +252,7 @@ class StateMachine:
     ) -> Generator[None, None, AppliedBatch]:
         """``apply`` in steps of about 250 operations, so that others can be served in between.
 
-        ``slices``: at most to the next sampled index (``cut_batch``). Nothing is visible before
+        ``slices``: at most to the next sampled index (``split_batch``). Nothing is visible before
         the last step. Closing the generator early applies nothing. With ``changes_max``, the batch
         ends early at a transaction or session end that brings it to that many changes or to
         much history, and before a long one, so that earlier results do not wait for it.
@@ -501,7 +501,7 @@ class StateMachine:
                 dirty[row.session] = None
 
 
-def cut_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
+def split_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
     """Slices up to the next index that may be sampled, and the rest: digests are taken between
     batches."""
     stop = -(-slices[0].first // DIGEST_SAMPLE_ENTRIES) * DIGEST_SAMPLE_ENTRIES

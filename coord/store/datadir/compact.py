@@ -125,7 +125,7 @@ def _keep_one_snapshot(store: MemberStore) -> None:
     if isinstance(snapshot, BaseException):
         raise snapshot
     store.snapshots.drop_older()
-    store.log.write([LogWrite(cut_before=Index(snapshot.index + 1))])
+    store.log.write([LogWrite(compact_before=Index(snapshot.index + 1))])
     while store.log.has_backlog:
         store.log.write([])
 

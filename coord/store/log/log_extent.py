@@ -52,7 +52,7 @@ class LogExtent(NamedTuple):
         kept = tuple(item for item in self.terms if item[0] < index)
         return LogExtent(self.first, Index(index - 1), kept, self.marker)
 
-    def cut(self, marker: SnapshotMeta) -> LogExtent:
+    def compacted(self, marker: SnapshotMeta) -> LogExtent:
         """Beginning after ``marker``."""
         at = bisect_right(self.terms, marker.index + 1, key=_first_of)
         terms = self.terms[max(at - 1, 0) :]
@@ -136,7 +136,7 @@ class LogStarts:
         del self._starts[bisect_left(self._starts, index, self._gone) :]
         self.has_rubbish = self._find_rubbish()
 
-    def cut(self, first: Index) -> None:
+    def compact(self, first: Index) -> None:
         """The log now starts at ``first``."""
         self._first = first
         self.has_rubbish = self._find_rubbish()
@@ -191,7 +191,7 @@ class LogVolume:
         if self._total - self._samples[-1][1] >= _SAMPLE_BYTES:
             self._samples.append((last, self._total))
 
-    def cut(self, first: Index, last: Index) -> None:
+    def compact(self, first: Index, last: Index) -> None:
         """The log now starts at ``first`` (and was replaced as a whole if it starts anew)."""
         if last < first:
             self._samples, self._last = [(last, self._total)], last

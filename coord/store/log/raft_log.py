@@ -60,7 +60,7 @@ class LogWrite:
     hard_state: HardState | None = None
     membership: Membership | None = None
     """Newest appended configuration, if it changed."""
-    cut_before: Index | None = None
+    compact_before: Index | None = None
     """Entries below are not needed any more: a verified snapshot covers them, and the core was
     told (``compacted``) before this is submitted, so that no read can race with the deletion."""
     install: SnapshotMeta | None = None
@@ -198,7 +198,7 @@ class RaftLog:
                 if not entries.first <= wanted <= entries.last or entries.term != view.term(wanted):
                     raise CorruptionError(f"{self._name}: table log, entry {wanted}: missing")
                 part = _within(entries, wanted, last)
-                taken = _cut(part, max_bytes, at_least_one=not found)
+                taken = _limit_to_bytes(part, max_bytes, at_least_one=not found)
                 if taken is not None:
                     max_bytes -= sum(map(len, taken.payloads))
                     _join(found, taken)
@@ -349,8 +349,8 @@ class RaftLog:
                 self._store(txn, HARD_STATE, write.hard_state)
             if write.membership is not None:
                 self._store(txn, MEMBERSHIP, write.membership)
-            if write.cut_before is not None:
-                view = self._cut(txn, view, write.cut_before)
+            if write.compact_before is not None:
+                view = self._compact(txn, view, write.compact_before)
             if write.install is not None:
                 view = self._install(txn, view, write.install)
             if write.shutdown_marker is not None:
@@ -373,8 +373,8 @@ class RaftLog:
             self._is_guest = False
         if write.install is not None and self._view.marker == write.install:
             self._membership = write.install.membership
-        if write.install is not None or write.cut_before is not None:
-            self._volume.cut(self._view.first, self._view.last)
+        if write.install is not None or write.compact_before is not None:
+            self._volume.compact(self._view.first, self._view.last)
 
     def write_shutdown_marker(self, shutdown_marker: CleanShutdownMarker) -> None:
         """Make the trust record durable, here and now. Raises StorageError."""
@@ -424,14 +424,14 @@ class RaftLog:
             break
         return view.truncated(index)
 
-    def _cut(self, txn: WriteTxn, view: LogExtent, before: Index) -> LogExtent:
+    def _compact(self, txn: WriteTxn, view: LogExtent, before: Index) -> LogExtent:
         if before <= view.first:
             return view
         assert before <= view.last + 1, "cut beyond the end of the log"
         marker = self._marker_at(Index(before - 1), view)
         self._store(txn, MARKER, marker)
-        self._starts.cut(before)
-        return view.cut(marker)
+        self._starts.compact(before)
+        return view.compacted(marker)
 
     def _install(self, txn: WriteTxn, view: LogExtent, meta: SnapshotMeta) -> LogExtent:
         """The log now starts after the snapshot; it is discarded unless it holds the snapshot's
@@ -442,7 +442,7 @@ class RaftLog:
             view = self._truncate(txn, view, max(view.first, Index(meta.index + 1)))
         self._store(txn, MARKER, meta)
         self._store(txn, MEMBERSHIP, meta.membership)
-        self._starts.cut(Index(meta.index + 1))
+        self._starts.compact(Index(meta.index + 1))
         return LogExtent(Index(meta.index + 1), meta.index, (), meta)
 
     def _store(self, txn: WriteTxn, record: MetaRecord, value: Any) -> None:
@@ -531,7 +531,7 @@ def _within(entries: LogSlice, first: Index, last: Index) -> LogSlice:
     return LogSlice(Index(begin), entries.term, entries.kind, payloads)
 
 
-def _cut(entries: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
+def _limit_to_bytes(entries: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
     """``entries`` itself if it fits, else its longest prefix that does; None if that is empty."""
     if sum(map(len, entries.payloads)) <= max_bytes:
         return entries

@@ -263,7 +263,7 @@ class SnapshotStore:
             self._storage.drop(meta)
         self._note_kept()
 
-    def cut_limit(self) -> Index:
+    def compaction_limit(self) -> Index:
         """The log may be cut before this entry: what the *older* of the last two snapshots
         covers (so that both can rebuild the tree), less the entries always kept, less what
         follows a snapshot being sent."""

@@ -146,8 +146,8 @@ class PathKeys:
 
     def key(self, path: bytes) -> bytes:
         """Key of the node at an absolute path."""
-        cut = path.rfind(b"/")
-        parent, name = path[:cut], path[cut + 1 :]
+        slash = path.rfind(b"/")
+        parent, name = path[:slash], path[slash + 1 :]
         prefix = self.cache.get(parent) or self.prefix(parent)
         return prefix + (name if len(name) <= SHORT_NAME_BYTES_MAX else name_key(name))
 

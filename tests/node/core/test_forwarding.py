@@ -120,7 +120,9 @@ def test_a_follower_sends_one_message_to_the_leader(
     assert driver.posted == [(PEER, Forward([b"1", b"2"]))]
 
 
-def test_a_large_batch_is_cut_and_keeps_its_order(forwarder: Forwarder, driver: FakeDriver) -> None:
+def test_a_large_batch_is_split_and_keeps_its_order(
+    forwarder: Forwarder, driver: FakeDriver
+) -> None:
     """No message exceeds the bound, and a command is never split."""
     driver.raft.leader = PEER
     commands = [bytes([number]) * (FORWARD_BYTES_MAX // 2) for number in range(5)]

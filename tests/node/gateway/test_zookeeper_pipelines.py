@@ -82,9 +82,9 @@ class Play:
         if what == "send":
             assert isinstance(argument, list)
             data, xids = peer.frames(argument)
-            cut = len(data) // 2
-            peer.feed(data[:cut])
-            peer.feed(data[cut:])
+            middle = len(data) // 2
+            peer.feed(data[:middle])
+            peer.feed(data[middle:])
             self.asked[client] += xids
         elif what == "disk":
             single.hands.disk_works = bool(argument)

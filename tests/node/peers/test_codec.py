@@ -58,7 +58,7 @@ def test_a_frame_of_an_older_release_holds_several_messages():
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 7, 64, 10_000])
-def test_frames_are_found_however_the_stream_is_cut(size: int) -> None:
+def test_frames_are_found_however_the_stream_is_split(size: int) -> None:
     """Splitting does not depend on where reads end, headers included."""
     batches = [[heartbeat(n)] * n for n in range(1, 5)]
     stream = b"".join(map(encode_batch, batches))
@@ -68,7 +68,7 @@ def test_frames_are_found_however_the_stream_is_cut(size: int) -> None:
 
 
 @given(st.lists(st.binary(max_size=300), max_size=8), st.integers(1, 400))
-def test_any_stream_cut_anywhere_gives_its_frames(payloads: list[bytes], size: int) -> None:
+def test_any_stream_split_anywhere_gives_its_frames(payloads: list[bytes], size: int) -> None:
     """Frames come out as they went in, for any sizes and any read size."""
     stream = b"".join(peer_codec.HEADER.pack(len(p)) + p for p in payloads)
 

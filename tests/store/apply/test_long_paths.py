@@ -23,9 +23,9 @@ PATHS = st.lists(st.sampled_from([b"/a", b"/ab", b"/" + b"a" * 200]), min_size=1
 
 
 @given(st.frozensets(PATHS), PATHS, st.integers(0))
-def test_the_innermost_quota_applies(roots, path, cut):
+def test_the_innermost_quota_applies(roots, path, length):
     """To short and to long paths."""
-    roots |= {path[: 2 + cut % len(path)].rstrip(b"/")}
+    roots |= {path[: 2 + length % len(path)].rstrip(b"/")}
     around = [root for root in roots if (path + b"/").startswith(root + b"/")]
 
     assert quota_of(roots, path) == max(around, key=len, default=None)

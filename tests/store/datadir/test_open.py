@@ -167,9 +167,9 @@ def test_power_loss_twice_and_a_kill_while_rebuilding(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def cut(store: MemberStore) -> None:
+def compact(store: MemberStore) -> None:
     """Cut the log as far as allowed, and finish deleting."""
-    store.log.write([LogWrite(cut_before=store.cut_limit())])
+    store.log.write([LogWrite(compact_before=store.compaction_limit())])
     while store.log.has_backlog:
         store.log.write([])
 
@@ -182,7 +182,7 @@ def two_snapshots(machine: Machine) -> MemberStore:
     grow(store, 50)
     take(machine, store)
     grow(store, 25)
-    cut(store)
+    compact(store)
     assert store.log.first_index() == 102
     return store
 
@@ -204,7 +204,7 @@ def test_a_damaged_snapshot_falls_back_to_the_older_one(machine: Machine) -> Non
     store.close(clean=True)
 
 
-def test_no_usable_snapshot_and_a_cut_log_is_said_so(machine: Machine) -> None:
+def test_no_usable_snapshot_and_a_compacted_log_is_said_so(machine: Machine) -> None:
     """When nothing can rebuild the tree the node says what to do, and guesses nothing."""
     store = two_snapshots(machine)
     for meta in kept(machine, store):
@@ -290,7 +290,7 @@ def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
     take(machine, store)
     write(store, 10)
     store.log.set_snapshot(snapshot(58))
-    store.log.write([LogWrite(cut_before=Index(55))])
+    store.log.write([LogWrite(compact_before=Index(55))])
     machine.kill(store)
     with pytest.raises(CorruptionError, match="applied 51, but the log holds 55 to 61"):
         machine.open()

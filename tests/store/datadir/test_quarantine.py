@@ -25,7 +25,7 @@ def machine(tmp_path: Path) -> DirectoryMachine:
     for _ in range(2):
         grow(store, 50)
         take(made, store)
-    store.log.write([LogWrite(cut_before=Index(60))])
+    store.log.write([LogWrite(compact_before=Index(60))])
     grow(store, 10)
     store.close(clean=True)
     return made

@@ -51,7 +51,7 @@ def machine(tmp_path: Path) -> DirectoryMachine:
     for _ in range(2):
         grow(store, 50)
         take(made, store)
-    store.log.write([LogWrite(cut_before=Index(50))])
+    store.log.write([LogWrite(compact_before=Index(50))])
     grow(store, 10)
     store.close(clean=True)
     return made
@@ -119,7 +119,7 @@ def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None
     store.close(clean=True)
 
 
-def test_a_log_that_was_never_cut_is_enough(tmp_path: Path) -> None:
+def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
     """A young cluster has taken no snapshot yet."""
     old = DirectoryMachine(tmp_path / "old")
     store = founded(old)

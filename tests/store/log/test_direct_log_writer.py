@@ -118,12 +118,12 @@ def test_close_writes_what_is_queued(bench: Bench) -> None:
     assert bench.log.last_index() == 59
 
 
-def test_an_idle_writer_finishes_a_cut(bench: Bench) -> None:
+def test_an_idle_writer_finishes_a_compaction(bench: Bench) -> None:
     """Records below the marker are deleted without further writes."""
     for index in range(1, 601):
         bench.log.write([LogWrite([make_slice(index, [b"x"])])])
     bench.log.set_snapshot(snapshot(600))
-    bench.writer.submit(LogWrite(cut_before=Index(591)), bench.noting(0))
+    bench.writer.submit(LogWrite(compact_before=Index(591)), bench.noting(0))
     while bench.log.has_backlog:
         bench.loop.turn()
     bench.writer.close()

@@ -144,14 +144,14 @@ def test_close_drains_the_queue(tmp_path: Path) -> None:
     env.close()
 
 
-def test_an_idle_writer_finishes_a_cut() -> None:
+def test_an_idle_writer_finishes_a_compaction() -> None:
     """Records below the marker are deleted without further writes."""
     env = memory_log_env()
     log, loop = RaftLog(env), Loop()
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 2001)])
     log.set_snapshot(snapshot(2000))
     writer = ThreadLogWriter(log, loop.posted.put)
-    writer.submit(LogWrite(cut_before=Index(1991)), lambda _: None)
+    writer.submit(LogWrite(compact_before=Index(1991)), lambda _: None)
     loop.run_one()
     while log.has_backlog:
         os.sched_yield()

@@ -155,12 +155,12 @@ def test_slices_join_neighbours_and_respect_the_byte_limit(env: Environment) -> 
     assert [s.last for s in log.slices(Index(7), Index(7), 1)] == [7]
 
 
-def test_cut_moves_the_marker_at_once_and_deletes_in_slices(env: Environment) -> None:
+def test_compaction_moves_the_marker_at_once_and_deletes_in_slices(env: Environment) -> None:
     """After a cut the log starts there; old records go in bounded portions with later writes."""
     log = RaftLog(env)
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
     log.set_snapshot(snapshot(900))
-    log.write([LogWrite(cut_before=Index(901))])
+    log.write([LogWrite(compact_before=Index(901))])
     assert (log.first_index(), log.last_index()) == (901, 1000)
     assert (log.term(Index(899)), log.term(Index(900)), log.term(Index(901))) == (None, 1, 1)
     assert RaftLog(env).first_index() == 901
@@ -176,7 +176,7 @@ def test_cut_moves_the_marker_at_once_and_deletes_in_slices(env: Environment) ->
 
 
 @pytest.mark.uncompiled
-def test_what_was_cut_is_deleted_without_a_search(
+def test_what_was_compacted_is_deleted_without_a_search(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A search would pass over all that was just deleted: each step longer than the last."""
@@ -185,7 +185,7 @@ def test_what_was_cut_is_deleted_without_a_search(
     log.write([LogWrite([make_slice(i, [b"x"])]) for i in range(1, 1001)])
     log.set_snapshot(snapshot(900))
     monkeypatch.setattr(env, "look", lambda: pytest.fail("LMDB was read"))
-    log.write([LogWrite(cut_before=Index(901))])
+    log.write([LogWrite(compact_before=Index(901))])
     while log.has_backlog:
         log.write([])
     monkeypatch.undo()
@@ -199,7 +199,7 @@ def test_compaction_inside_a_slice_hides_its_head(env: Environment) -> None:
     log = RaftLog(env)
     append(log, 1, numbered(1, 100))
     log.set_snapshot(snapshot(50))
-    log.write([LogWrite(cut_before=Index(51))])
+    log.write([LogWrite(compact_before=Index(51))])
     for view in (log, RaftLog(env)):
         assert view.first_index() == 51
         assert [p for _, _, p in read_all(view)] == numbered(51, 50)
@@ -207,37 +207,37 @@ def test_compaction_inside_a_slice_hides_its_head(env: Environment) -> None:
             view.slices(Index(50), Index(60), UNLIMITED)
 
 
-def test_cut_of_everything_leaves_the_marker(env: Environment) -> None:
+def test_compaction_of_everything_leaves_the_marker(env: Environment) -> None:
     """An empty log after a cut continues at the marker with its term."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 5), term=4)
     log.set_snapshot(snapshot(5, term=4))
-    log.write([LogWrite(cut_before=Index(6))])
+    log.write([LogWrite(compact_before=Index(6))])
     again = RaftLog(env)
     assert (again.first_index(), again.last_index(), again.term(Index(5))) == (6, 5, 4)
     append(again, 6, [b"six"], term=4)
     assert read_all(again) == [(6, 4, b"six")]
 
 
-def test_a_cut_below_the_first_entry_changes_nothing(env: Environment) -> None:
+def test_a_compaction_below_the_first_entry_changes_nothing(env: Environment) -> None:
     """A cut that is already done, or was overtaken by an installation, is void."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 100))
     log.set_snapshot(snapshot(50))
-    log.write([LogWrite(cut_before=Index(51))])
-    log.write([LogWrite(cut_before=Index(20)), LogWrite(cut_before=Index(51))])
+    log.write([LogWrite(compact_before=Index(51))])
+    log.write([LogWrite(compact_before=Index(20)), LogWrite(compact_before=Index(51))])
     for view in (log, RaftLog(env)):
         assert (view.first_index(), view.last_index()) == (51, 100)
         assert view.initial_state()[2] == SnapshotMeta(Index(50), Term(1), MEMBERS)
 
 
-def test_cut_needs_a_snapshot_that_covers_it(env: Environment) -> None:
+def test_compaction_needs_a_snapshot_that_covers_it(env: Environment) -> None:
     """Entries that no verified snapshot covers are never cut."""
     log = RaftLog(env)
     append(log, 1, numbered(1, 5))
     log.set_snapshot(snapshot(3))
     with pytest.raises(AssertionError, match="does not cover"):
-        log.write([LogWrite(cut_before=Index(5))])
+        log.write([LogWrite(compact_before=Index(5))])
 
 
 def install(index: int, term: int) -> LogWrite:
@@ -315,7 +315,7 @@ def test_bytes_since_the_snapshot(env: Environment) -> None:
     assert 1_000_000 <= whole < 1_010_000
     log.set_snapshot(snapshot(50))
     assert 480_000 < log.log_bytes() < 520_000
-    log.write([LogWrite(cut_before=Index(31))])
+    log.write([LogWrite(compact_before=Index(31))])
     assert 480_000 < log.log_bytes() < 520_000
     assert log.bytes_after(Index(100)) == 0
 
@@ -464,7 +464,7 @@ class LogMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.last > self.before[0])
     @rule(data=st.data())
-    def cut(self, data: st.DataObject) -> None:
+    def compact(self, data: st.DataObject) -> None:
         """A snapshot is taken and the log cut somewhere behind it."""
         self.covered = data.draw(st.integers(max(self.covered, self.before[0] + 1), self.last))
         before = data.draw(st.integers(self.before[0] + 1, self.covered + 1))
@@ -473,7 +473,7 @@ class LogMachine(RuleBasedStateMachine):
         if before - 1 > self.before[0]:
             self.before = (before - 1, self.entries[before - 1][0])
         self.entries = {i: e for i, e in self.entries.items() if i >= before}
-        self.log.write([LogWrite(cut_before=Index(before))])
+        self.log.write([LogWrite(compact_before=Index(before))])
 
     @rule(ahead=st.integers(1, 10))
     def install(self, ahead: int) -> None:

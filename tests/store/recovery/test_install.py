@@ -398,7 +398,7 @@ def test_a_crash_between_any_two_steps_is_survived(kind: Kind, power: bool) -> N
             catch_up(store)
             assert store.log.last_index() == store.machine.applied_index == 41
             assert store.snapshots.newest() is None
-            assert store.cut_limit() == 1
+            assert store.compaction_limit() == 1
             if store.snapshots.receive_chunk(leader.meta, 0, b"") < leader.meta.length:
                 leader.send(store, store.snapshots.receive_chunk(leader.meta, 0, b""))
             assert install(machine, store, leader.meta) is None

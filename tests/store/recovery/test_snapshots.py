@@ -127,11 +127,11 @@ def test_a_snapshot_being_sent_is_kept_with_the_log_behind_it(machine: Machine) 
         assert store.snapshots.read_chunk(sent.checksum, 0, 10) is not None
         grow(store, 50)
         take(machine, store)
-        assert store.cut_limit() == sent.index + 1
+        assert store.compaction_limit() == sent.index + 1
     grow(store, 50)
     newer = take(machine, store)
     assert store.snapshots.read_chunk(sent.checksum, 0, 10) is None
-    assert store.cut_limit() == newer.index - 50 + 1
+    assert store.compaction_limit() == newer.index - 50 + 1
     store.close(clean=True)
 
 
@@ -146,19 +146,19 @@ def test_a_transfer_with_too_much_log_behind_it_is_not_waited_for(machine: Machi
     store.snapshots.read_chunk(sent.checksum, 0, 10)
     grow(store, 50)
     take(machine, store)
-    assert store.cut_limit() == 102
+    assert store.compaction_limit() == 102
     store.close(clean=True)
 
 
-def test_the_log_is_cut_only_behind_a_verified_snapshot(machine: Machine) -> None:
+def test_the_log_is_compacted_only_behind_a_verified_snapshot(machine: Machine) -> None:
     """Without a snapshot nothing is cut; a copy that is not verified yet does not count."""
     store = founded(machine)
     grow(store, 100)
-    assert store.cut_limit() == 1
+    assert store.compaction_limit() == 1
     assert store.snapshots.take(lambda _: None)
-    assert store.cut_limit() == 1
+    assert store.compaction_limit() == 1
     settle(machine, store)
-    assert store.cut_limit() == 92
+    assert store.compaction_limit() == 92
     store.close(clean=True)
 
 
@@ -168,11 +168,11 @@ def test_the_last_entries_always_stay(machine: Machine) -> None:
     store.snapshots._policy = replace(POLICY, log_entries_kept=70)
     grow(store, 50)
     take(machine, store)
-    assert store.cut_limit() == 1
+    assert store.compaction_limit() == 1
     grow(store, 50)
     take(machine, store)
-    assert store.cut_limit() == 101 - 70 + 1
-    store.log.write([LogWrite(cut_before=store.cut_limit())])
+    assert store.compaction_limit() == 101 - 70 + 1
+    store.log.write([LogWrite(compact_before=store.compaction_limit())])
     assert store.log.first_index() == 32
     store.close(clean=True)
 
@@ -186,9 +186,9 @@ def test_the_last_entries_go_if_they_are_large(machine: Machine) -> None:
     take(machine, store)
     size = store.log.bytes_after(Index(40))
     store.snapshots._policy = replace(POLICY, log_entries_kept=70, log_bytes_kept_max=size)
-    assert store.cut_limit() == 41
+    assert store.compaction_limit() == 41
     store.snapshots._policy = replace(POLICY, log_entries_kept=70, log_bytes_kept_max=0)
-    assert store.cut_limit() == 52, "the older of two snapshots covers no more"
+    assert store.compaction_limit() == 52, "the older of two snapshots covers no more"
     store.close(clean=True)
 
 
@@ -270,7 +270,7 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
     settle(machine, store)
     assert str(taken[0]) == ".draft: bad"
     assert store.snapshots.newest() is None
-    assert store.cut_limit() == 1
+    assert store.compaction_limit() == 1
     assert list((tmp_path / "data" / "snapshots").iterdir()) == []
     assert not store.snapshots.should_take()
     before = store.log.log_bytes()

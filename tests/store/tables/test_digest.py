@@ -87,7 +87,7 @@ def test_samples_are_taken_at_fixed_indexes(monkeypatch: pytest.MonkeyPatch) -> 
     """Every 4,096 entries, at exactly that entry, wherever the batch ends; they survive."""
     monkeypatch.setattr(state_machine, "DIGEST_SAMPLE_MS", 0)
     one, other = MemoryEnvironment(), MemoryEnvironment()
-    machine, cut = StateMachine(WriteBehind(one)), StateMachine(WriteBehind(other))
+    machine, batched = StateMachine(WriteBehind(one)), StateMachine(WriteBehind(other))
     payload = b"\x00" * 16
     create = requests.Create("/n", b"", OPEN, 2, 0)
     command = payload + encode_write(create, 0, 0, 0, 0, None)
@@ -95,13 +95,13 @@ def test_samples_are_taken_at_fixed_indexes(monkeypatch: pytest.MonkeyPatch) -> 
     entries += [(EntryKind.NORMAL, command)] * 100
     machine.apply(slices_of(1, entries))
     for start in range(0, len(entries), 1_000):
-        cut.apply(slices_of(start + 1, entries[start : start + 1_000]))
+        batched.apply(slices_of(start + 1, entries[start : start + 1_000]))
     assert [index for index, _ in machine.digests] == [4_096, 8_192]
-    assert list(machine.digests) == list(cut.digests)
+    assert list(machine.digests) == list(batched.digests)
     exact = StateMachine(WriteBehind(MemoryEnvironment()))
     exact.apply(slices_of(1, entries[: 2 * DIGEST_SAMPLE_ENTRIES]))
     assert exact.digest == machine.digests[-1][1]
-    cut.flush_tree()
+    batched.flush_tree()
     assert list(StateMachine(WriteBehind(other)).digests) == list(machine.digests)
 
 

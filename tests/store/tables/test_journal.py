@@ -154,7 +154,7 @@ def test_changes_are_read_back_as_they_were_told(log: Log) -> None:
         assert list(log.reader.changes_after(revision)) == expected
 
 
-def test_a_limit_never_cuts_a_revision(log: Log) -> None:
+def test_a_limit_never_splits_a_revision(log: Log) -> None:
     """A revision is given whole, so that the last one given is complete."""
     log.create("/a")
     log.multi(*[requests.Create("/n", b"", OPEN, 2, 0)] * 3)
@@ -349,7 +349,7 @@ def test_a_session_row_is_kept_as_history_of_its_own(log: Log) -> None:
     assert (created.session, created.seq, created.acked) == (1, 1, 0)
 
 
-def test_a_long_address_is_cut(log: Log) -> None:
+def test_a_long_address_is_truncated(log: Log) -> None:
     """What a row can hold is bounded, whatever a proxy says."""
     session = log.open_session("é" * 500)
     log.create("/a", session=session)

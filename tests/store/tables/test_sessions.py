@@ -122,7 +122,7 @@ def test_acknowledged_results_are_forgotten(log: Log) -> None:
     assert log.apply(numbered(session, 1)).code == ResultUnknownError.code
 
 
-def test_an_acknowledgement_ahead_of_the_last_write_is_cut(log: Log) -> None:
+def test_an_acknowledgement_ahead_of_the_last_write_is_limited(log: Log) -> None:
     """A client that claims too much cannot make the table inconsistent."""
     session = log.open_session()
     log.create("/a")
