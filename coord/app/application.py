@@ -37,7 +37,7 @@ from coord.app.takeover import Takeover
 from coord.app.waiting import WaitingResponder
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
-from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, hello_after
+from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, hello_after
 from coord.server import output
 from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
@@ -238,7 +238,7 @@ class Application:
             transport.introduce(hello_after(hello, decision))
         state_log = StateLog(node, transport.link_faults, transport.stopped)
         node.start()
-        if isinstance(decision, Found):
+        if isinstance(decision, NewCluster):
             self._hold_first_election(loop, node, transport, loop.time() + FIRST_ELECTION_WITHIN_S)
         listener = self._make_listener(node, transport)
         starting = listener.start(client, self._acceptors.get("client"))
@@ -302,13 +302,13 @@ class Application:
 
     async def _found_or_join(
         self, store: MemberStore, transport: PeerTransport, peer: socket.socket
-    ) -> Found | Join | None:
+    ) -> NewCluster | Join | None:
         """Give the empty directory its cluster; None if told to stop before there was one."""
-        decisions: list[Found | Join] = []
+        decisions: list[NewCluster | Join] = []
 
-        def on_decided(decision: Found | Join) -> None:
+        def on_decided(decision: NewCluster | Join) -> None:
             # Durable at once, within the hello that decided: a peer may be wiped a moment later.
-            if isinstance(decision, Found):
+            if isinstance(decision, NewCluster):
                 store.bootstrap(decision.cluster_id, decision.membership)
             else:
                 store.join(decision.cluster_id)
@@ -339,7 +339,7 @@ class Application:
         discovery.cancel()
         if not decisions:
             return None
-        verb = "founded" if isinstance(decisions[0], Found) else "joining"
+        verb = "founded" if isinstance(decisions[0], NewCluster) else "joining"
         log.info("%s the cluster", verb, extra={"cluster": decisions[0].cluster_id.hex()})
         return decisions[0]
 

@@ -66,7 +66,7 @@ def remember_leaders(node: Node, directory: Path) -> None:
     the node is started. What lies beyond its term is not its own past: data were put back."""
     file, book = LeadersFile(directory), node.leaders
     book.recall(it for it in file.read() if it.term <= node.raft.term)
-    book.on_news = _Writer(file, book).write_soon
+    book.on_change = _Writer(file, book).write_soon
 
 
 class _Writer:

@@ -185,7 +185,7 @@ def ignores_candidate(raft: Raft, message: Message) -> bool:
 
 def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
     """The leader hands over: campaign at once and skip the pre-vote, its followers are sticky."""
-    if message.frm != raft.leader or _was_silent(raft) or raft.now < raft.summons_void_until:
+    if message.frm != raft.leader or _was_silent(raft) or raft.now < raft.ignore_timeout_now_until:
         return
     if raft.role is Role.FOLLOWER and may_campaign(raft):
         _run(raft, transfer=True)
@@ -206,7 +206,7 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
     if peer != raft.leader or raft.role is not Role.FOLLOWER or raft.failover_used == mark:
         return
     raft.failover_used = mark
-    raft.stickiness_void = True
+    raft.leader_link_lost = True
     if raft.is_voter:
         others = [node for node in raft.electorate.voters if node != peer]
         rank = others.index(raft.id)
@@ -222,12 +222,12 @@ def leader_is_alive(raft: Raft, leader: NodeId) -> None:
     if raft.role is not Role.FOLLOWER:
         raft.become_follower(raft.term, leader)
     if _was_silent(raft):
-        raft.summons_void_until = raft.now + raft.config.election_ticks_min
+        raft.ignore_timeout_now_until = raft.now + raft.config.election_ticks_min
     raft.leader = leader
     raft.leader_heard = raft.now
     raft.election_elapsed = 0
     raft.failover_ticks = 0
-    raft.stickiness_void = False
+    raft.leader_link_lost = False
 
 
 def tick(raft: Raft) -> None:

@@ -67,6 +67,6 @@ def _tell_what_is_durable(raft: Raft, progress: Progress, known: Index) -> bool:
         return False
     if not raft.electorate.is_decided_by(raft.id, progress.id):
         return False
-    progress.commit_sent = raft.vouched = durable
+    progress.commit_sent = raft.reported_durable = durable
     raft.send(AppendAccepted(progress.id, raft.id, raft.incarnation, raft.term, durable))
     return True

@@ -69,7 +69,7 @@ def _open_round(raft: Raft) -> None:
 
 
 def _read_index(raft: Raft) -> Index:
-    return max(raft.log.commit, raft.vouched)
+    return max(raft.log.commit, raft.reported_durable)
 
 
 def confirm(raft: Raft) -> None:

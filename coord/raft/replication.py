@@ -117,12 +117,12 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
         raise InvariantViolation("acknowledged-was-sent", detail)
     if not _is_up_to_date(raft, progress):
         raft.must_replicate = True
-    news = progress.acknowledged(message.match)
+    advanced = progress.acknowledged(message.match)
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and snapshots.has_arrived(raft, progress):
         progress.become_probe()  # it may need another one, if the log was cut meanwhile
-    if news:
+    if advanced:
         if message.match > raft.log.commit:
             advance_commit(raft)
         if raft.is_leader and raft.transferee == progress.id:

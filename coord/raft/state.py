@@ -146,7 +146,7 @@ class Raft:
         """Ticks since the leader was heard from; for a leader, since the last quorum check."""
         self.election_timeout = 0
         self.heartbeat_elapsed = 0
-        self.stickiness_void = False
+        self.leader_link_lost = False
         """The link to the leader broke: others may be helped to replace it."""
         self.failover_ticks = 0
         """Campaign when this counts down to 0; not armed at 0."""
@@ -154,10 +154,10 @@ class Raft:
         """Leader and term whose link loss has been taken into account: once is enough."""
         self.leader_heard = 0
         """``now`` when the leader of this term was heard last, or the term was entered."""
-        self.summons_void_until = 0
+        self.ignore_timeout_now_until = 0
         """Until ``now`` gets there, nobody's order makes this node campaign."""
 
-        self._start_office()
+        self._init_leader_state()
         self._start_output()
         self.reads = Reads(jitter)
         self.chunk: SnapshotChunk | None = None
@@ -168,7 +168,7 @@ class Raft:
         """A follower could not use it: for the driver to look at."""
         self.reset_timer()
 
-    def _start_office(self) -> None:
+    def _init_leader_state(self) -> None:
         self.progress: dict[NodeId, Progress] = {}
         """Leader only: every other member."""
         self.term_start = Index(0)
@@ -189,7 +189,7 @@ class Raft:
         """Leader only: there may be something to send at the next Ready."""
         self.awaiting: set[NodeId] = set()
         """See ``RaftNode.awaiting``."""
-        self.vouched = Index(0)
+        self.reported_durable = Index(0)
         """Leader only: followers may have committed up to here by counting it, and answered their
         clients. Its own commit index may come later; reads must not."""
 
@@ -244,7 +244,7 @@ class Raft:
     @property
     def is_sticky(self) -> bool:
         """A live leader was heard from recently: help nobody replace it (dissertation §4.2.3)."""
-        if not self.config.check_quorum or self.stickiness_void or self.leader == NO_NODE:
+        if not self.config.check_quorum or self.leader_link_lost or self.leader == NO_NODE:
             return False
         return self.election_elapsed < self.config.election_ticks_min
 
@@ -355,14 +355,14 @@ class Raft:
         self.transfer_election = False
         self.heartbeat_elapsed = 0
         self.failover_ticks = 0
-        self.stickiness_void = False
+        self.leader_link_lost = False
         self.transferee = NO_NODE
         self.must_replicate = False
         self.progress = {}
         self.append_batch = None
         self.uncommitted.clear()
         self.uncommitted_bytes = 0
-        self.vouched = self.leader_match = Index(0)
+        self.reported_durable = self.leader_match = Index(0)
         self.chunk = None
         self.reads.drop_all()
         self.refuse_change("not_leader")
@@ -375,7 +375,7 @@ class Raft:
         if term > self.term:
             self.term = term
             self.vote = NO_NODE
-            self.leader_heard = self.summons_void_until = self.now
+            self.leader_heard = self.ignore_timeout_now_until = self.now
         self.role, self.is_leader = Role.FOLLOWER, False
         self.leader = leader
         self.note(f"follows {leader}")
@@ -393,7 +393,7 @@ class Raft:
         assert not self.is_leader
         require(self.is_electable, "only-voters-campaign", f"{self.electorate.membership}")
         self._leave_role()
-        self.leader_heard = self.summons_void_until = self.now
+        self.leader_heard = self.ignore_timeout_now_until = self.now
         self.term = Term(self.term + 1)
         self.vote = self.id
         self.role = Role.CANDIDATE

@@ -14,7 +14,7 @@ from coord.raft.types import SnapshotMeta
 from coord.store.datadir import check_process
 from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.store import MemberStore
-from tests.store.store_fixtures import DirectoryMachine, founded, grow, take
+from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow, take
 
 PATIENCE_S = 60.0
 
@@ -24,7 +24,7 @@ class Watched:
 
     def __init__(self, directory: Path) -> None:
         machine = DirectoryMachine(directory)
-        self.store: MemberStore = founded(machine)
+        self.store: MemberStore = bootstrapped(machine)
         grow(self.store, 50)
         self.meta: SnapshotMeta = take(machine, self.store)
         self.path = snapshot_path(directory / SNAPSHOTS, self.meta)

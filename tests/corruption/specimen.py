@@ -124,7 +124,7 @@ def _looked_up(
 @cache
 def truth_at(index: int) -> tuple[int, Content]:
     """Digest and content of a tree that has applied everything up to ``index``, in memory."""
-    machine, reader = _founded()
+    machine, reader = _bootstrapped()
     machine.apply(list(make_slices(2, index)))
     reader.refresh()
     return machine.digest, read_content(reader)
@@ -133,7 +133,7 @@ def truth_at(index: int) -> tuple[int, Content]:
 @cache
 def past_of(index: int) -> dict[str, set[tuple[bytes, bytes]]]:
     """(data, packed Stat) that each node has had up to ``index``."""
-    machine, reader = _founded()
+    machine, reader = _bootstrapped()
     past: dict[str, set[tuple[bytes, bytes]]] = {}
     for entries in make_slices(2, index):
         for at, payload in enumerate(entries.payloads):
@@ -147,7 +147,7 @@ def past_of(index: int) -> dict[str, set[tuple[bytes, bytes]]]:
     return past
 
 
-def _founded() -> tuple[StateMachine, TreeReader]:
+def _bootstrapped() -> tuple[StateMachine, TreeReader]:
     env = WriteBehind(MemoryEnvironment())
     machine = StateMachine(env)
     machine.adopt_cluster(CLUSTER, 1)

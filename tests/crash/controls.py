@@ -68,6 +68,6 @@ CONTROLS: Final[dict[str, Control]] = {
         "    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         "    return\n    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         is_recorded=True,
-        workload="founding",
+        workload="bootstrap",
     ),
 }

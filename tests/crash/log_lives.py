@@ -8,20 +8,20 @@ from coord.raft.types import EntryKind, HardState, Incarnation, Member, Membersh
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite
 from tests.crash.member import MEMBERS, Recorded
-from tests.crash.registry import founded, workload
+from tests.crash.registry import bootstrapped, workload
 
 
 @workload
-def founding(member: Recorded) -> None:
+def bootstrap(member: Recorded) -> None:
     """From no directory at all to the first entries."""
-    founded(member)
+    bootstrapped(member)
     member.append(*member.sets(3))
 
 
 @workload
 def single_entries(member: Recorded) -> None:
     """One entry a transaction, and not one of them folded into the tree."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(60):
         member.do(*member.sets(1))
 
@@ -29,7 +29,7 @@ def single_entries(member: Recorded) -> None:
 @workload
 def slices(member: Recorded) -> None:
     """Runs of all lengths; one is so long that it is split."""
-    founded(member)
+    bootstrapped(member)
     for count in (1, 200, 3, 40, 7):
         member.do(*member.sets(count))
     member.do(*member.sets(6, 400_000))
@@ -39,7 +39,7 @@ def slices(member: Recorded) -> None:
 @workload
 def grouped_writes(member: Recorded) -> None:
     """Several writes in one transaction, votes among them."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 22):
         first, second = member.make_slice(member.sets(3)), member.sets(2)
         state = LogWrite(hard_state=HardState(first.term, NodeId(term % 3)))
@@ -51,7 +51,7 @@ def grouped_writes(member: Recorded) -> None:
 @workload
 def votes(member: Recorded) -> None:
     """Terms and votes, with few entries between them."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 40):
         member.vote(term, term % 5)
         if term % 4 == 0:
@@ -61,7 +61,7 @@ def votes(member: Recorded) -> None:
 @workload
 def file_growth(member: Recorded) -> None:
     """Past the zeros that were written ahead, twice."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(12):
         member.do(*member.sets(2, 400_000))
 
@@ -69,7 +69,7 @@ def file_growth(member: Recorded) -> None:
 @workload
 def truncation(member: Recorded) -> None:
     """Whole runs of an old term give way to those of a new one."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 20):
         kept = member.last
         member.append(*member.sets(4))
@@ -82,7 +82,7 @@ def truncation(member: Recorded) -> None:
 @workload
 def truncation_inside_a_slice(member: Recorded) -> None:
     """The cut goes through the middle of a run; its beginning stays."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 20):
         kept = member.last
         member.append(*member.sets(9))
@@ -97,7 +97,7 @@ def truncation_inside_a_slice(member: Recorded) -> None:
 @workload
 def memberships(member: Recorded) -> None:
     """Configurations are appended with their entries, and rolled back by truncation."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 16):
         more = Member(NodeId(2), Incarnation(70 + term), peer="b:1")
         wider = Membership((*MEMBERS.members, more))
@@ -119,7 +119,7 @@ def memberships(member: Recorded) -> None:
 @workload
 def grouped_by_a_thread(member: Recorded) -> None:
     """The log's own writer thread groups what gathers while it syncs."""
-    founded(member)
+    bootstrapped(member)
     done: SimpleQueue[BaseException | None] = SimpleQueue()
     writer = ThreadLogWriter(member.store.log, lambda call: call())
 

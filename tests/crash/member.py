@@ -96,7 +96,7 @@ class Recorded:
         """What snapshots being installed write the log through."""
         return MarkingWriter(self)
 
-    def found(self, cluster: bytes = CLUSTER) -> None:
+    def bootstrap(self, cluster: bytes = CLUSTER) -> None:
         """Start for the first time and found the cluster."""
         self.open()
         first = [1, 1, int(EntryKind.CONFIG), [MEMBERS.encode()]]
@@ -314,7 +314,7 @@ class Source:
 
     def __init__(self, directory: Path, entries: int, term: int = 1) -> None:
         member = Recorded(directory, None)
-        member.found()
+        member.bootstrap()
         member.plant()
         if term > 1:
             member.vote(term)

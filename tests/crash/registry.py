@@ -17,7 +17,7 @@ def workload(function: Workload) -> Workload:
     return function
 
 
-def founded(member: Recorded) -> None:
+def bootstrapped(member: Recorded) -> None:
     """A cluster with sixteen nodes."""
-    member.found()
+    member.bootstrap()
     member.plant()

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from tests.crash.member import Recorded
-from tests.crash.registry import founded, workload
+from tests.crash.registry import bootstrapped, workload
 
 
 @workload
 def clean_restarts(member: Recorded) -> None:
     """Stopped and started again: the tree is synced, then trusted under any boot."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(8):
         member.do(*member.sets(30, 1_000))
         member.stop(clean=True)
@@ -20,7 +20,7 @@ def clean_restarts(member: Recorded) -> None:
 @workload
 def killed(member: Recorded) -> None:
     """The process ends at once and comes back under the same boot."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(5):
         member.do(*member.sets(12))
         member.store.machine.flush_tree()
@@ -33,7 +33,7 @@ def killed(member: Recorded) -> None:
 @workload
 def rebuilt_from_the_log(member: Recorded) -> None:
     """The machine restarts: the tree is built from nothing, again and again."""
-    founded(member)
+    bootstrapped(member)
     for boot in range(4):
         member.do(*member.sets(10))
         member.stop(clean=False)
@@ -44,7 +44,7 @@ def rebuilt_from_the_log(member: Recorded) -> None:
 @workload
 def rebuilt_from_a_snapshot(member: Recorded) -> None:
     """The same with a log that was cut."""
-    founded(member)
+    bootstrapped(member)
     for boot in range(4):
         for _ in range(2):
             member.do(*member.sets(20))
@@ -59,7 +59,7 @@ def rebuilt_from_a_snapshot(member: Recorded) -> None:
 @workload
 def invalidated(member: Recorded) -> None:
     """A tree whose digest was wrong is marked, and replaced at the next start."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(3):
         member.do(*member.sets(15))
         member.take()

@@ -7,13 +7,13 @@ from coord.raft.types import EntryKind
 from coord.store.datadir.verify_snapshot import verify_in_child
 from coord.store.log.raft_log import LogWrite
 from tests.crash.member import MEMBERS, Recorded, Source
-from tests.crash.registry import founded, workload
+from tests.crash.registry import bootstrapped, workload
 
 
 @workload
 def snapshots(member: Recorded) -> None:
     """Taken, checked, kept; the third one ends the first."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(5):
         member.do(*member.sets(30, 300))
         member.take()
@@ -23,7 +23,7 @@ def snapshots(member: Recorded) -> None:
 def snapshots_checked_by_a_child(member: Recorded) -> None:
     """As the product does it: the check runs in a process of its own."""
     member.check_snapshot = verify_in_child
-    founded(member)
+    bootstrapped(member)
     for _ in range(2):
         member.do(*member.sets(30, 300))
         member.take()
@@ -33,7 +33,7 @@ def snapshots_checked_by_a_child(member: Recorded) -> None:
 @workload
 def log_compactions(member: Recorded) -> None:
     """After each snapshot the log is cut behind the older of two."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(8):
         for _ in range(5):
             member.do(*member.sets(8))
@@ -44,7 +44,7 @@ def log_compactions(member: Recorded) -> None:
 @workload
 def long_compaction(member: Recorded) -> None:
     """So much is cut at once that it is deleted in several transactions, with writes between."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(700):
         member.append(*member.sets(1, 20))
     member.apply()
@@ -60,7 +60,7 @@ def long_compaction(member: Recorded) -> None:
 @workload
 def truncation_after_compaction(member: Recorded) -> None:
     """What lies behind a snapshot gives way; what it covers does not."""
-    founded(member)
+    bootstrapped(member)
     for term in range(2, 8):
         member.do(*member.sets(25))
         member.take()
@@ -75,7 +75,7 @@ def truncation_after_compaction(member: Recorded) -> None:
 @workload
 def snapshot_while_writing(member: Recorded) -> None:
     """A snapshot is copied on its own thread while the log goes on."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(4):
         member.do(*member.sets(40, 500))
         taken: list[object] = []
@@ -103,7 +103,7 @@ def install_on_an_empty_log(member: Recorded) -> None:
 def install_over_another_history(member: Recorded) -> None:
     """The log disagrees with the snapshot and is discarded; writing and cutting go on."""
     source = Source(member.root.parent / "source", 80, term=2)
-    founded(member)
+    bootstrapped(member)
     member.append(*member.sets(20))
     member.vote(2)
     member.receive(source.meta, source.data)
@@ -135,7 +135,7 @@ def install_under_a_tail(member: Recorded) -> None:
 def interrupted_transfer(member: Recorded) -> None:
     """The node is killed while a snapshot arrives, and the transfer goes on where it stopped."""
     source = Source(member.root.parent / "source", 120, term=3)
-    founded(member)
+    bootstrapped(member)
     member.vote(3)
     half = len(source.data) // 2
     member.receive(source.meta, source.data[:half])
@@ -152,7 +152,7 @@ def interrupted_transfer(member: Recorded) -> None:
 def refused_installation(member: Recorded) -> None:
     """A snapshot arrives damaged: nothing changes, and the good one follows."""
     source = Source(member.root.parent / "source", 50, term=2)
-    founded(member)
+    bootstrapped(member)
     member.vote(2)
     middle = len(source.data) // 2
     damaged = bytearray(source.data)

@@ -23,7 +23,7 @@ from tests.crash.serving import record_serving, serve_images
 IMAGES = 20
 """Of each workload, here."""
 THEMES = (
-    "founding",
+    "bootstrap",
     "grouped_by_a_thread",
     "truncation_inside_a_slice",
     "expiry",

@@ -35,7 +35,7 @@ def mark_of(write: LogWrite) -> dict[str, Any]:
     return {"what": "submitted", "writes": [packed]}
 
 
-FOUNDING = {
+BOOTSTRAP = {
     "what": "submitted",
     "writes": [
         {
@@ -62,7 +62,7 @@ def written(count: int) -> RaftLog:
 
 def oracle_after(count: int, durable: int) -> tuple[Oracle, Promise]:
     """An oracle that was told of founding and so many writes, so many of all of them durable."""
-    marks = [FOUNDING, *map(mark_of, WRITES[:count]), *[{"what": "durable"}] * durable]
+    marks = [BOOTSTRAP, *map(mark_of, WRITES[:count]), *[{"what": "durable"}] * durable]
     oracle = Oracle.of(marks)
     return oracle, oracle.promises[-1]
 

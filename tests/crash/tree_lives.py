@@ -6,13 +6,13 @@ from coord.model import commands
 from coord.model.requests import Delete, Multi, Set
 from coord.model.znode import CreateMode
 from tests.crash.member import Recorded, creation
-from tests.crash.registry import founded, workload
+from tests.crash.registry import bootstrapped, workload
 
 
 @workload
 def flushes(member: Recorded) -> None:
     """The tree reaches its file in many small folds."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(25):
         member.do(*member.sets(4))
         member.store.machine.flush_tree()
@@ -21,7 +21,7 @@ def flushes(member: Recorded) -> None:
 @workload
 def flush_in_steps(member: Recorded) -> None:
     """A large fold goes on while entries are written and applied."""
-    founded(member)
+    bootstrapped(member)
     for batch in range(2):
         names = [f"/wide{batch}-{number}" for number in range(2_500)]
         member.do(*[member.create(name, b"x" * 50) for name in names])
@@ -36,7 +36,7 @@ def flush_in_steps(member: Recorded) -> None:
 @workload
 def large_values(member: Recorded) -> None:
     """Data that lies apart, in overflow pages."""
-    founded(member)
+    bootstrapped(member)
     for size in (1_000, 2_000, 5_000, 70_000, 300_000, 1_025, 9_000):
         member.do(member.create(f"/large{size}", b"v" * size), *member.sets(1, size))
         member.store.machine.flush_tree()
@@ -47,7 +47,7 @@ def large_values(member: Recorded) -> None:
 @workload
 def digest_samples(member: Recorded) -> None:
     """Past an index at which every member samples its digest."""
-    founded(member)
+    bootstrapped(member)
     for _ in range(9):
         member.do(*member.sets(500, 20))
 
@@ -55,7 +55,7 @@ def digest_samples(member: Recorded) -> None:
 @workload
 def transactions(member: Recorded) -> None:
     """Creates, sets and deletes that happen together."""
-    founded(member)
+    bootstrapped(member)
     for number in range(30):
         both = (creation(f"/a{number}", b"1"), creation(f"/a{number}/b", b"2"))
         member.do(member.write(Multi((*both, Set(f"/n{number % 16}", b"3", -1)))))
@@ -69,7 +69,7 @@ def transactions(member: Recorded) -> None:
 @workload
 def expiry(member: Recorded) -> None:
     """Sessions with ephemerals go silent and are ended by an entry; snapshots lie between."""
-    founded(member)
+    bootstrapped(member)
     for turn in range(8):
         session, other = member.open_session(), member.open_session()
         names = [f"/e{turn}-{number}" for number in range(5)]
@@ -87,7 +87,7 @@ def expiry(member: Recorded) -> None:
 @workload
 def reaping(member: Recorded) -> None:
     """Nodes with a time to live, and containers that have lost their last child."""
-    founded(member)
+    bootstrapped(member)
     for turn in range(10):
         ttl, box = f"/ttl{turn}", f"/box{turn}"
         member.do(

@@ -20,8 +20,8 @@ from coord.store.recovery.space import RESERVE_FILE, free_bytes_of
 from tests.store.store_fixtures import (
     OPTIONS,
     DirectoryMachine,
+    bootstrapped,
     catch_up,
-    founded,
     grow,
     settle,
     state_of,
@@ -62,7 +62,7 @@ def fill(machine: DirectoryMachine, left: int = 0) -> Path:
 
 def test_the_reserve_is_there_for_a_start(machine: DirectoryMachine) -> None:
     """The log's last commits go into LMDB before anything else looks at the disk."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 2_000)
     before = state_of(store)
     balloon = fill(machine)
@@ -81,7 +81,7 @@ def test_the_reserve_is_there_for_a_start(machine: DirectoryMachine) -> None:
 
 def test_a_tree_is_rebuilt_without_room_for_two(machine: DirectoryMachine) -> None:
     """The old one, which will never be opened again, makes room for the new one."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     write_large(store)
     take(machine, store)
     before = state_of(store)
@@ -110,7 +110,7 @@ def write_large(store: MemberStore) -> None:
 
 def test_a_snapshot_without_room_is_not_begun(machine: DirectoryMachine) -> None:
     """It would take what the log needs. The next look finds out whether there is room."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     write_large(store)
     balloon = fill(machine, 3 * MIB)
     taken: list[SnapshotMeta | BaseException] = []
@@ -129,7 +129,7 @@ def test_a_snapshot_that_did_not_fit_takes_no_room(machine: DirectoryMachine) ->
     before, as a full disk refuses writes."""
     is_roomy, really_free = [True], free_bytes_of(machine.directory.parent)
     machine.free_bytes = lambda: 1 << 40 if is_roomy else really_free()
-    store = founded(machine)
+    store = bootstrapped(machine)
     write_large(store)
     balloon = fill(machine, 3 * MIB)
     taken: list[SnapshotMeta | BaseException] = []
@@ -147,7 +147,7 @@ def test_a_snapshot_that_did_not_fit_takes_no_room(machine: DirectoryMachine) ->
 
 def test_what_a_crash_left_makes_room_for_a_start(machine: DirectoryMachine) -> None:
     """Half a snapshot and half a tree have filled the disk, and the reserve has gone."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 2_000)
     before = state_of(store)
     fill(machine, 8 * MIB)
@@ -166,7 +166,7 @@ def test_what_a_crash_left_makes_room_for_a_start(machine: DirectoryMachine) -> 
 
 def test_a_smaller_snapshot_is_due_if_only_the_reserve_is_missing(machine, monkeypatch):
     """Otherwise history would be dropped, and the large snapshot would keep writes refused."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     write_large(store)
     take(machine, store)
     grow(store, 1)

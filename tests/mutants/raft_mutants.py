@@ -389,7 +389,7 @@ READS = (
         "read-behind-followers",
         21,
         "read_index",
-        "return max(raft.log.commit, raft.vouched)",
+        "return max(raft.log.commit, raft.reported_durable)",
         "return raft.log.commit",
         "a read sees what a follower may have committed by counting",
         ("read-is-fresh",),

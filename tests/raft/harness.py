@@ -163,9 +163,9 @@ class Cluster:
         self.served = 0
         self.events = 0
         self._incarnations = 100
-        founders = tuple(self._new_member(NodeId(i)) for i in range(1, size + 1))
-        membership = Membership(founders)
-        for member in founders:
+        initial_members = tuple(self._new_member(NodeId(i)) for i in range(1, size + 1))
+        membership = Membership(initial_members)
+        for member in initial_members:
             hard_state, entries = bootstrap_entries(membership)
             key = (member.id, member.incarnation)
             self.directories[key] = Directory(MemoryStorage(hard_state, [entries]))

@@ -163,7 +163,7 @@ def _must_refuse(raft: Raft, seen: _Seen, message: PreVoteRequest | VoteRequest)
         return False
     term, tick = seen.heard
     is_recent = term == raft.term and raft.now - tick < raft.config.election_ticks_min
-    return is_recent and not raft.stickiness_void and message.term > raft.term
+    return is_recent and not raft.leader_link_lost and message.term > raft.term
 
 
 def _grants_to(raft: Raft, candidate: NodeId) -> int:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coord.model.errors import CorruptionError, NewerFormatError, ProtocolError
 from coord.node.node import Node
-from coord.node.peers.bootstrap import Bootstrapper, Found, Join, Wait, digest_of, hello_after
+from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, digest_of, hello_after
 from coord.node.peers.hello import PROCESS_BYTES, Hello
 from coord.node.peers.messages import PEER_TYPES
 from coord.node.peers.roster import Roster
@@ -218,8 +218,8 @@ class Member:
     def _found_or_join(self, transport: SimTransport, store: MemberStore) -> None:
         """As coord.app does it."""
 
-        def on_decided(decision: Found | Join) -> None:
-            if isinstance(decision, Found):
+        def on_decided(decision: NewCluster | Join) -> None:
+            if isinstance(decision, NewCluster):
                 store.bootstrap(decision.cluster_id, decision.membership)
             else:
                 store.join(decision.cluster_id)

@@ -198,7 +198,7 @@ def settle(machine: Machine, store: MemberStore) -> None:
         pass
 
 
-def founded(machine: Machine) -> MemberStore:
+def bootstrapped(machine: Machine) -> MemberStore:
     """A store that has founded its cluster and applied the first entry."""
     store = machine.open()
     assert store.is_empty()

@@ -183,8 +183,8 @@ class Driver:
             outbox.send()
         if self.applier.is_due:
             self.applier.run()
-        if outbox.news and not self.stopped:
-            outbox.send_news()
+        if outbox.deferred and not self.stopped:
+            outbox.send_deferred()
 
     def _propose_queued(self) -> None:
         if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:

@@ -54,7 +54,7 @@ class LeaderBook:
         self._last: tuple[Term, NodeId] | None = None
         self.kept: deque[Leadership] = deque(maxlen=KEPT)
         self.elections: Counter[str] = Counter()
-        self.on_news: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
         """Told when ``kept`` has grown."""
 
     def recall(self, known: Iterable[Leadership]) -> None:
@@ -80,7 +80,7 @@ class LeaderBook:
         if last is not None and (last.term, last.leader) == (new.term, new.leader):
             return  # It still leads: only this node was started again.
         self.kept.append(new)
-        self.on_news()
+        self.on_change()
 
     def _why(self) -> str:
         if self._last is None:

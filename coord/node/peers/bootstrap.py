@@ -52,7 +52,7 @@ class Wait:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class NewCluster:
     """Start the cluster with this first membership."""
 
     cluster_id: bytes
@@ -66,7 +66,7 @@ class Join:
     cluster_id: bytes
 
 
-Decision = Wait | Found | Join
+Decision = Wait | NewCluster | Join
 
 _JOIN_ONLY: Final = Wait("cluster.join is set: waiting for a server of an existing cluster")
 _OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an existing cluster")
@@ -78,9 +78,9 @@ def digest_of(initial: Sequence[InitialMember]) -> bytes:
     return hashlib.blake2b(msgpack.packb(plain), digest_size=CLUSTER_ID_BYTES).digest()
 
 
-def cluster_id_of(founders: Membership) -> bytes:
+def cluster_id_of(initial_members: Membership) -> bytes:
     """The id of the cluster that starts with this membership."""
-    return hashlib.blake2b(founders.encode(), digest_size=CLUSTER_ID_BYTES).digest()
+    return hashlib.blake2b(initial_members.encode(), digest_size=CLUSTER_ID_BYTES).digest()
 
 
 def decide(
@@ -152,26 +152,30 @@ def _bootstrap(
     if differing:
         reason = f"different initial members are configured on {_servers(differing)}"
         return Wait(f"{reason}: make cluster.initial the same on every server", alarm=True)
-    return _found({own.node_id: own, **hellos}, initial)
+    return _new_cluster({own.node_id: own, **hellos}, initial)
 
 
-def _found(founders: Mapping[NodeId, Hello], initial: Sequence[InitialMember]) -> Found:
+def _new_cluster(
+    initial_members: Mapping[NodeId, Hello], initial: Sequence[InitialMember]
+) -> NewCluster:
     # An older release ignores publish_client, and all must compute the same membership.
-    has_older = any(founders[member.id].feature_level < PUBLISHING_LEVEL for member in initial)
+    has_older = any(
+        initial_members[member.id].feature_level < PUBLISHING_LEVEL for member in initial
+    )
     members = tuple(
         Member(
             member.id,
-            founders[member.id].incarnation,
+            initial_members[member.id].incarnation,
             MemberRole.VOTER,
             member.peer,
             member.client,
             member.http,
-            publish_client=has_older or founders[member.id].publish_client,
+            publish_client=has_older or initial_members[member.id].publish_client,
         )
         for member in sorted(initial, key=lambda member: member.id)
     )
     membership = Membership(members)
-    return Found(cluster_id_of(membership), membership)
+    return NewCluster(cluster_id_of(membership), membership)
 
 
 def _follow(own: Hello, seen: Mapping[NodeId, Hello]) -> Decision:
@@ -182,9 +186,9 @@ def _follow(own: Hello, seen: Mapping[NodeId, Hello]) -> Decision:
         return Wait(f"the peers belong to different clusters ({named})", alarm=True)
     (cluster_id,) = ids
     for hello in seen.values():
-        founders = hello.membership
-        if cluster_id_of(founders) == cluster_id and own.is_listed_in(founders):
-            return Found(cluster_id, founders)
+        initial_members = hello.membership
+        if cluster_id_of(initial_members) == cluster_id and own.is_listed_in(initial_members):
+            return NewCluster(cluster_id, initial_members)
     return Join(cluster_id)
 
 
@@ -204,7 +208,7 @@ class Bootstrapper:
         self,
         own: Hello,
         initial: Sequence[InitialMember],
-        on_decided: Callable[[Found | Join], None],
+        on_decided: Callable[[NewCluster | Join], None],
         on_waiting: Callable[[Wait], None],
         *,
         join_only: bool = False,
@@ -272,7 +276,7 @@ class Bootstrapper:
             self._introduce(hello)
 
 
-def hello_after(own: Hello, decision: Found | Join) -> Hello:
+def hello_after(own: Hello, decision: NewCluster | Join) -> Hello:
     """How the node introduces itself once decided."""
     if isinstance(decision, Join):
         return replace(own, cluster_id=decision.cluster_id)

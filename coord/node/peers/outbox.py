@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coord.raft import Index, NodeId
     from coord.raft.messages import Message
 
-NEWS_HELD_MS: Final = 4
+DEFERRAL_MS: Final = 4
 """While writes follow each other at least this closely, news waits for the next one, and no longer.
 It saves a peer, and whoever shares its processor, half of the times that it is woken."""
 
@@ -36,10 +36,11 @@ class PeerOutbox:
         on_dropped: Callable[[NodeId], None],
     ) -> None:
         """``awaiting``: kept here for the core (``RaftNode.awaiting``). ``wake`` asks for a flush,
-        which ends with ``send_news``. ``on_dropped`` is told of each batch that was not sent."""
+        which ends with ``send_deferred``. ``on_dropped`` is told of each batch that was not
+        sent."""
         self.gathered: defaultdict[NodeId, list[Any]] = defaultdict(list)
         """What the next ``send`` takes."""
-        self.news: dict[NodeId, Message] = {}
+        self.deferred: dict[NodeId, Message] = {}
         """What a peer has no use for yet, the newest for each. A leader's news of the commit index
         would wake a follower to apply what the leader applies for a client that waits; and nobody
         needs a follower's acknowledgement of what is committed already."""
@@ -52,13 +53,13 @@ class PeerOutbox:
         self._wake = wake
         self._wrote_ms = 0
         self._next_is_near = False
-        """The last two writes came within NEWS_HELD_MS, so another one probably will."""
+        """The last two writes came within DEFERRAL_MS, so another one probably will."""
         self._timer_runs = False
 
     def wrote(self) -> None:
         """The next flush writes to the log."""
         now_ms = self._clock.monotonic_ms()
-        self._next_is_near = now_ms - self._wrote_ms <= NEWS_HELD_MS
+        self._next_is_near = now_ms - self._wrote_ms <= DEFERRAL_MS
         self._wrote_ms = now_ms
 
     def forwarded(self, peer: NodeId) -> None:
@@ -77,7 +78,7 @@ class PeerOutbox:
         self.gathered[to].append(message)
 
     def add_raft(self, message: Message, commit: Index) -> None:
-        """Leaves with the next ``send``, or with ``send_news`` if it may wait. ``commit``: this
+        """Leaves with the next ``send``, or with ``send_deferred`` if it may wait. ``commit``: this
         node's commit index."""
         peer = message.to
         if type(message) is Heartbeat:
@@ -87,10 +88,10 @@ class PeerOutbox:
         else:
             may_wait = type(message) is AppendAccepted and message.match <= commit
         if may_wait:
-            self.news[peer] = message
+            self.deferred[peer] = message
             return
         if type(message) is AppendEntries:
-            self.news.pop(peer, None)  # It brings the commit index itself.
+            self.deferred.pop(peer, None)  # It brings the commit index itself.
         self.gathered[peer].append(message)
 
     def _drop_earlier_round(self, peer: NodeId) -> None:
@@ -103,8 +104,8 @@ class PeerOutbox:
         """Send one batch to each of ``peers``, by default to all that have messages gathered."""
         for peer in peers or list(self.gathered):
             messages = self.gathered.pop(peer)
-            if peer in self.news:
-                messages.append(self.news.pop(peer))
+            if peer in self.deferred:
+                messages.append(self.deferred.pop(peer))
             if not self._transport.send(peer, messages):
                 self._on_dropped(peer)
 
@@ -113,28 +114,28 @@ class PeerOutbox:
         ranked = sorted(self.gathered, key=self._awaiting.__contains__, reverse=True)
         self.send(ranked[: (len(ranked) + 1) // 2])
 
-    def send_news(self) -> None:
+    def send_deferred(self) -> None:
         """What could wait has to go now, or with the next write if that is near."""
         if self._next_is_near:
             self._hold()
             return
-        news, self.news = self.news, {}
-        for peer, message in news.items():
+        deferred, self.deferred = self.deferred, {}
+        for peer, message in deferred.items():
             self.add(peer, message)
         self.send()
 
     def hurry(self) -> None:
         """This node is about to be busy for a while: what waits for it to finish leaves now."""
         self._next_is_near = False
-        self.send_news()
+        self.send_deferred()
 
     def _hold(self) -> None:
         if not self._timer_runs:
             self._timer_runs = True
-            self._loop.call_later(NEWS_HELD_MS, self._end_hold)
+            self._loop.call_later(DEFERRAL_MS, self._end_hold)
 
     def _end_hold(self) -> None:
         self._timer_runs = False
-        if self.news:
+        if self.deferred:
             self._next_is_near = False
             self._wake()

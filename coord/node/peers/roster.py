@@ -58,7 +58,7 @@ class Roster:
         self._own = own
         self._configured = dict(configured)
         self._overrides = dict(overrides)
-        self._vouched: tuple[int, Membership] | None = None
+        self._adopted: tuple[int, Membership] | None = None
         """(index, membership) a peer has shown. Invariant: index > own index when it was shown."""
         self.shown: dict[NodeId, str] = {}
         """Where those who have introduced themselves say that they are dialled."""
@@ -77,8 +77,8 @@ class Roster:
         """The log (at ``index``) has this membership now."""
         self.membership = membership
         self.invite(self.invited)
-        if self._vouched is not None and self._vouched[0] <= index:
-            self._vouched = None
+        if self._adopted is not None and self._adopted[0] <= index:
+            self._adopted = None
 
     def introduction(self, own: Hello, index: int) -> Hello:
         """``own`` as it is now, with ``index`` applied and the membership that its log knows."""
@@ -92,8 +92,8 @@ class Roster:
             found = dict(self._configured)
         else:
             found = {member.id: member.peer for member in _everybody(self.membership)}
-        if self._vouched is not None:
-            for member in _everybody(self._vouched[1]):
+        if self._adopted is not None:
+            for member in _everybody(self._adopted[1]):
                 found.setdefault(member.id, member.peer)
         found = {**self.invited, **found}
         found.pop(self._own, None)
@@ -108,18 +108,18 @@ class Roster:
         # reconfig may list a server at a wildcard address, which would reach this host.
         return tuple(dict.fromkeys(it for it in places if it and not is_everywhere(it)))
 
-    def vouch(self, own: Hello, hello: Hello) -> bool:
+    def adopt_membership(self, own: Hello, hello: Hello) -> bool:
         """Take over the membership of ``hello`` if it is newer; True if the view has changed."""
         if not own.cluster_id or hello.cluster_id != own.cluster_id or hello.empty:
             return False
-        if hello.index <= max(own.index, self._vouched[0] if self._vouched else 0):
+        if hello.index <= max(own.index, self._adopted[0] if self._adopted else 0):
             return False
         if not hello.is_listed_in(hello.membership):
             return False
         joins = own.empty or not self.membership.members
         if not (joins or own.is_listed_in(hello.membership)):
             return False
-        self._vouched = (hello.index, hello.membership)
+        self._adopted = (hello.index, hello.membership)
         return True
 
     def judge(self, own: Hello, hello: Hello) -> Verdict:
@@ -133,14 +133,14 @@ class Roster:
                 f" cluster is at level {self.feature_level}: upgrade that server"
             )
         if not own.cluster_id or not hello.cluster_id:
-            return self._judge_unfounded(own, hello)
+            return self._judge_before_bootstrap(own, hello)
         if self._lists(hello.node_id, hello.incarnation):
             return _MEMBER
         if hello.empty:
             return _CANDIDATE
         return _refused(self._why_not_member(hello.node_id))
 
-    def _judge_unfounded(self, own: Hello, hello: Hello) -> Verdict:
+    def _judge_before_bootstrap(self, own: Hello, hello: Hello) -> Verdict:
         """One of the two belongs to no cluster yet. A server that has one is heard even if it is
         not configured here: its hello prevents a second bootstrap."""
         if own.cluster_id or hello.cluster_id:
@@ -154,8 +154,8 @@ class Roster:
 
     def _lists(self, peer: NodeId, incarnation: Incarnation) -> bool:
         known = _everybody(self.membership)
-        if self._vouched is not None:
-            known += _everybody(self._vouched[1])
+        if self._adopted is not None:
+            known += _everybody(self._adopted[1])
         if any(member.id == peer and member.incarnation == incarnation for member in known):
             return True
         return not self.membership.members and peer in self._configured

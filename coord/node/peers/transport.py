@@ -352,7 +352,7 @@ class PeerTransport:
     def on_hello(self, link: PeerLink, hello: Hello) -> None:
         """Decide what the peer may do."""
         if link.hello is not None:
-            self._on_news(link, hello)
+            self._on_hello_update(link, hello)
             return
         if self._closing:
             return
@@ -362,7 +362,7 @@ class PeerTransport:
         if not self._is_certified(link, hello.node_id):
             return
         own = self.own
-        self._roster.vouch(own, hello)
+        self._roster.adopt_membership(own, hello)
         verdict = self._roster.judge(own, hello)
         if verdict.standing is Standing.REFUSED:
             self._note_refusal(link, hello.node_id, verdict.reason)
@@ -466,13 +466,13 @@ class PeerTransport:
         )
         self._report_up(link)
 
-    def _on_news(self, link: PeerLink, hello: Hello) -> None:
+    def _on_hello_update(self, link: PeerLink, hello: Hello) -> None:
         assert link.hello is not None
         known = link.hello
         if (hello.node_id, hello.process) != (known.node_id, known.process):
             link.abort("the peer changed its identity on a live link")
             return
-        if self._roster.vouch(self.own, hello):
+        if self._roster.adopt_membership(self.own, hello):
             self._dial_targets()
         link.hello = hello
         self._roster.shown[hello.node_id] = hello.peer
@@ -535,7 +535,7 @@ class PeerTransport:
         own = self.own
         for link in links:
             assert link.hello is not None
-            self._roster.vouch(own, link.hello)
+            self._roster.adopt_membership(own, link.hello)
         self._dial_targets()
         for link in links:
             self._review(link)

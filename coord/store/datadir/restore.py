@@ -135,7 +135,7 @@ def restore(
             members = _members(base, log)
             peers = _peers(source, members)
             known = log.identity.node_id if log else members.members[0].id
-            member = _founder(members, NodeId(node_id or known), random_bytes)
+            member = _initial_member(members, NodeId(node_id or known), random_bytes)
             cluster_id = begin_anew(scratch, random_bytes, start)
             ending = commands.end_all_sessions()
             # With upgrade.hold, a backup of 0.1.0 would otherwise keep that release's limits.
@@ -203,7 +203,9 @@ def make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotM
         env.table("log")  # A read-only check cannot create it, and would report damage.
 
 
-def _founder(members: Membership, node_id: NodeId, random_bytes: Callable[[int], bytes]) -> Member:
+def _initial_member(
+    members: Membership, node_id: NodeId, random_bytes: Callable[[int], bytes]
+) -> Member:
     """Under the addresses that the old cluster knew, as a directory that it did not."""
     incarnation = Incarnation(1 + int.from_bytes(random_bytes(INCARNATION_BYTES), "big"))
     known = members.find(node_id) or Member(node_id, incarnation)

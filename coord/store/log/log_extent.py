@@ -115,38 +115,38 @@ class LogStarts:
     next checkpoint, so each scan for the oldest record would be slower than the last.
     """
 
-    __slots__ = ("_first", "_gone", "_starts", "has_rubbish")
+    __slots__ = ("_first", "_gone", "_starts", "has_obsolete")
 
     def __init__(self, starts: Iterable[Index], first: Index) -> None:
         self._starts = array("Q", starts)
         self._gone = 0
         """So many at the front were taken out; they are dropped when they are half of all."""
         self._first = first
-        self.has_rubbish = self._find_rubbish()
+        self.has_obsolete = self._find_obsolete()
         """Whether there is an obsolete record."""
 
     def append(self, start: Index) -> None:
         """A record was added behind all others."""
         self._starts.append(start)
         if start <= self._first:
-            self.has_rubbish = self._find_rubbish()
+            self.has_obsolete = self._find_obsolete()
 
     def truncate(self, index: Index) -> None:
         """Records that begin at ``index`` or later are gone."""
         del self._starts[bisect_left(self._starts, index, self._gone) :]
-        self.has_rubbish = self._find_rubbish()
+        self.has_obsolete = self._find_obsolete()
 
     def compact(self, first: Index) -> None:
         """The log now starts at ``first``."""
         self._first = first
-        self.has_rubbish = self._find_rubbish()
+        self.has_obsolete = self._find_obsolete()
 
-    def _find_rubbish(self) -> bool:
+    def _find_obsolete(self) -> bool:
         """A record ends where the next one begins, so the last one stays."""
         following = self._gone + 1
         return following < len(self._starts) and self._starts[following] <= self._first
 
-    def take_rubbish(self, most: int) -> array[int]:
+    def take_obsolete(self, most: int) -> array[int]:
         """Take out the oldest, at most ``most``."""
         begin = self._gone
         end = max(begin, bisect_right(self._starts, self._first, begin) - 1)
@@ -155,7 +155,7 @@ class LogStarts:
         if self._gone * 2 > len(self._starts):
             del self._starts[: self._gone]
             self._gone = 0
-        self.has_rubbish = self._find_rubbish()
+        self.has_obsolete = self._find_obsolete()
         return taken
 
 

@@ -245,7 +245,7 @@ class RaftLog:
     @property
     def has_backlog(self) -> bool:
         """Records below the marker wait to be deleted by the next transactions."""
-        return self._failure is None and self._starts.has_rubbish
+        return self._failure is None and self._starts.has_obsolete
 
     def is_empty(self) -> bool:
         """Nothing was ever decided here: no vote, no entry, no snapshot, no cluster."""
@@ -357,8 +357,8 @@ class RaftLog:
                 self._store(txn, SHUTDOWN_MARKER, write.shutdown_marker)
             if write.settled:
                 self._store(txn, GUEST, False)
-        if self._starts.has_rubbish:
-            for start in self._starts.take_rubbish(_TRIM_RECORDS_MAX):
+        if self._starts.has_obsolete:
+            for start in self._starts.take_obsolete(_TRIM_RECORDS_MAX):
                 txn.discard(key_of(Index(start)), db=log)
         begun.view = view
 

@@ -26,8 +26,8 @@ from coord.store.engine.lmdb_kv import open_environment
 from coord.store.log.raft_log import LogWrite, RaftLog
 from tests.store.store_fixtures import (
     DirectoryMachine,
+    bootstrapped,
     catch_up,
-    founded,
     grow,
     state_of,
     take,
@@ -56,7 +56,7 @@ def bloat(store):
 def stopped_server(directory, unapplied=0):
     """Return its machine, and what it holds."""
     machine = DirectoryMachine(directory)
-    store = founded(machine)
+    store = bootstrapped(machine)
     for _ in range(2):
         grow(store, 20)
         take(machine, store)
@@ -128,7 +128,7 @@ def test_a_power_loss_after_any_log_commit_loses_nothing(tmp_path, monkeypatch):
 def test_a_damaged_snapshot_does_not_replace_a_sound_tree(tmp_path):
     """Nothing was written since the newest snapshot, so a server would not take another."""
     machine = DirectoryMachine(tmp_path)
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     take(machine, store)
     store.close(clean=True)
@@ -182,7 +182,7 @@ def test_it_says_why_the_old_tree_was_not_used(tmp_path):
 
 def test_it_says_when_history_holds_the_space(tmp_path):
     """Compacting alone frees little after a mass delete."""
-    store = founded(DirectoryMachine(tmp_path))
+    store = bootstrapped(DirectoryMachine(tmp_path))
     grow(store, 10_000)
     store.close(clean=True)
 

@@ -16,7 +16,7 @@ from coord.store.datadir.lock import DirectoryLock
 from coord.store.datadir.open import LOG
 from coord.store.datadir.quarantine import Diagnosis, DirectoryDoctor
 from coord.store.engine.lmdb_kv import DATA_FILE
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, founded, grow
+from tests.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow
 
 NOBODY = "127.0.0.1:1"
 """Where no node listens."""
@@ -26,7 +26,7 @@ NOBODY = "127.0.0.1:1"
 def directory(tmp_path: Path) -> Path:
     """Sound, and used by nobody."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     store.close(clean=True)
     return machine.directory

@@ -8,7 +8,7 @@ from pathlib import Path
 from click.testing import CliRunner, Result
 
 from coord.cli.root import root
-from tests.store.store_fixtures import DirectoryMachine, founded, grow
+from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow
 
 
 def _restore(source: Path, target: Path, *flags: str) -> Result:
@@ -18,7 +18,7 @@ def _restore(source: Path, target: Path, *flags: str) -> Result:
 def test_it_says_what_it_found_and_what_comes_next(tmp_path: Path) -> None:
     """Of several nodes that are left, the one with the newest entry is to be taken."""
     machine = DirectoryMachine(tmp_path / "old")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     store.close(clean=True)
 

@@ -77,16 +77,16 @@ def test_what_was_known_before_is_recalled() -> None:
     known = Scene()
     known.lead(1, OTHER)
     known.lead(2, THIRD)
-    scene, news = Scene(), []
+    scene, seen = Scene(), []
     scene.book.recall(known.book.kept)
-    scene.book.on_news = lambda: news.append(len(scene.book.kept))
+    scene.book.on_change = lambda: seen.append(len(scene.book.kept))
     scene.lead(2, THIRD)
     assert list(scene.book.kept) == list(known.book.kept)
     assert scene.book.elections[START] == 1
-    assert not news
+    assert not seen
     assert scene.lead(3, OTHER) == SILENCE
     assert [it.term for it in scene.book.kept] == [1, 2, 3]
-    assert news == [3]
+    assert seen == [3]
 
 
 def test_the_status_tells_it() -> None:

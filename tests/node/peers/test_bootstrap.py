@@ -9,9 +9,9 @@ import pytest
 
 from coord.node.peers.bootstrap import (
     Bootstrapper,
-    Found,
     InitialMember,
     Join,
+    NewCluster,
     Wait,
     cluster_id_of,
     decide,
@@ -43,26 +43,26 @@ def others(*hellos: Hello) -> dict[NodeId, Hello]:
     return {each.node_id: each for each in hellos}
 
 
-def founded() -> Found:
+def new_cluster() -> NewCluster:
     """What the three empty founders come to."""
     decision = decide(hello(1), INITIAL, others(hello(2), hello(3)))
-    assert isinstance(decision, Found)
+    assert isinstance(decision, NewCluster)
     return decision
 
 
-def test_all_founders_come_to_the_same_cluster() -> None:
+def test_all_initial_members_come_to_the_same_cluster() -> None:
     """Each decides by itself, and the results are equal."""
     decisions = [
         decide(hello(n), INITIAL, others(*(hello(m) for m in (1, 2, 3) if m != n)))
         for n in (1, 2, 3)
     ]
 
-    assert decisions == [founded()] * 3
+    assert decisions == [new_cluster()] * 3
 
 
 def test_the_first_membership_is_the_configured_one_with_incarnations() -> None:
     """Voters in the order of their ids, addresses as configured."""
-    assert founded().membership == Membership(
+    assert new_cluster().membership == Membership(
         tuple(
             Member(
                 NodeId(n), Incarnation(n * 10), MemberRole.VOTER,
@@ -74,7 +74,7 @@ def test_the_first_membership_is_the_configured_one_with_incarnations() -> None:
 
 
 @pytest.mark.parametrize("present", [(), (2,), (3,)])
-def test_nobody_founds_while_a_founder_is_missing(present: tuple[int, ...]) -> None:
+def test_nobody_bootstraps_while_an_initial_member_is_missing(present: tuple[int, ...]) -> None:
     """A majority is not enough: the missing one might have seen the cluster."""
     decision = decide(hello(1), INITIAL, others(*map(hello, present)))
 
@@ -89,38 +89,38 @@ def test_a_cluster_of_one_needs_nobody() -> None:
     initial = INITIAL[:1]
     decision = decide(hello(1, initial=digest_of(initial)), initial, {})
 
-    assert isinstance(decision, Found)
+    assert isinstance(decision, NewCluster)
     assert [member.id for member in decision.membership.members] == [1]
 
 
-def test_one_that_has_seen_a_cluster_vetoes_a_second_founding() -> None:
+def test_one_that_has_seen_a_cluster_vetoes_a_second_bootstrap() -> None:
     """An empty node among members joins, even if all initial members are there."""
     seen = hello(2, cluster_id=b"c" * 16, empty=False)
 
     assert decide(hello(1), INITIAL, others(seen, hello(3))) == Join(b"c" * 16)
 
 
-def test_a_founder_that_crashed_before_writing_recognises_its_cluster() -> None:
+def test_an_initial_member_that_crashed_before_writing_recognises_its_cluster() -> None:
     """Its incarnation is in the founding membership, so it completes its own founding, though
     another founder is away."""
-    done = hello_after(hello(2), founded())
+    done = hello_after(hello(2), new_cluster())
 
-    assert decide(hello(1), INITIAL, others(done)) == founded()
+    assert decide(hello(1), INITIAL, others(done)) == new_cluster()
 
 
-def test_a_wiped_founder_joins() -> None:
+def test_a_wiped_initial_member_joins() -> None:
     """With a new incarnation it is nobody the cluster knows."""
-    done = hello_after(hello(2), founded())
+    done = hello_after(hello(2), new_cluster())
 
-    assert decide(hello(1, 99), INITIAL, others(done, hello(3))) == Join(founded().cluster_id)
+    assert decide(hello(1, 99), INITIAL, others(done, hello(3))) == Join(new_cluster().cluster_id)
 
 
-def test_a_founders_membership_that_has_changed_since_is_not_taken_for_the_first() -> None:
+def test_a_membership_that_has_changed_since_is_not_taken_for_the_first() -> None:
     """What is written at index 1 must be what the others have there: otherwise join."""
-    changed = Membership((*founded().membership.members, Member(NodeId(4), Incarnation(40))))
-    done = replace(hello_after(hello(2), founded()), membership=changed)
+    changed = Membership((*new_cluster().membership.members, Member(NodeId(4), Incarnation(40))))
+    done = replace(hello_after(hello(2), new_cluster()), membership=changed)
 
-    assert decide(hello(1), INITIAL, others(done)) == Join(founded().cluster_id)
+    assert decide(hello(1), INITIAL, others(done)) == Join(new_cluster().cluster_id)
 
 
 def test_other_initial_members_elsewhere_raise_an_alarm() -> None:
@@ -160,7 +160,7 @@ def test_different_directories_never_make_the_same_cluster() -> None:
     for incarnations in itertools.product((1, 2), repeat=3):
         hellos = [hello(n, incarnations[n - 1]) for n in (1, 2, 3)]
         decision = decide(hellos[0], INITIAL, others(*hellos[1:]))
-        assert isinstance(decision, Found)
+        assert isinstance(decision, NewCluster)
         assert decision.cluster_id == cluster_id_of(decision.membership)
         ids.add(decision.cluster_id)
 
@@ -178,7 +178,7 @@ class Heard:
     """A bootstrapper of node 1 and what it has said."""
 
     def __init__(self, initial: tuple[InitialMember, ...] = INITIAL) -> None:
-        self.decisions: list[Found | Join] = []
+        self.decisions: list[NewCluster | Join] = []
         self.waits: list[Wait] = []
         self.it = Bootstrapper(
             hello(1, initial=digest_of(initial)), initial, self.decisions.append, self.waits.append
@@ -196,7 +196,7 @@ def test_the_bootstrapper_decides_once_with_the_hello_that_completes_the_picture
     heard.it.on_link_up(NodeId(3), hello(3).as_dict())
     heard.it.on_link_up(NodeId(3), hello(3, 99).as_dict())
 
-    assert heard.decisions == [founded()]
+    assert heard.decisions == [new_cluster()]
     assert len(heard.waits) == 2
 
 
@@ -211,15 +211,15 @@ def test_what_a_lost_peer_said_does_not_count() -> None:
     heard.it.on_link_up(NodeId(2), hello(2, 99).as_dict())
 
     (decision,) = heard.decisions
-    assert isinstance(decision, Found)
+    assert isinstance(decision, NewCluster)
     assert decision.membership.members[1].incarnation == 99
 
 
-def test_the_hello_after_founding_shows_the_cluster_and_is_not_empty() -> None:
+def test_the_hello_after_bootstrap_shows_the_cluster_and_is_not_empty() -> None:
     """A joiner stays empty until its log says otherwise."""
-    after = hello_after(hello(1), founded())
-    assert (after.cluster_id, after.empty) == (founded().cluster_id, False)
-    assert after.membership == founded().membership
+    after = hello_after(hello(1), new_cluster())
+    assert (after.cluster_id, after.empty) == (new_cluster().cluster_id, False)
+    assert after.membership == new_cluster().membership
 
     joined = hello_after(hello(1), Join(b"c" * 16))
     assert (joined.cluster_id, joined.empty) == (b"c" * 16, True)
@@ -288,7 +288,7 @@ def test_a_surviving_minority_is_not_joined():
 
 
 @pytest.mark.parametrize(("level", "published"), [(1, True), (2, False)])
-def test_the_first_membership_withholds_addresses_unless_a_founder_is_older(level, published):
+def test_the_first_membership_withholds_addresses_unless_a_member_is_older(level, published):
     """The first client must not see them, but every release must compute the same cluster id."""
     own = hello(1, feature_level=2, publish_client=False)
     found = decide(own, INITIAL, others(hello(2, feature_level=2), hello(3, feature_level=level)))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock
 
-from coord.node.peers.outbox import NEWS_HELD_MS, PeerOutbox
+from coord.node.peers.outbox import DEFERRAL_MS, PeerOutbox
 from coord.node.ports import Cancellable
 from coord.raft.messages import AppendAccepted, AppendEntries, Heartbeat, Message
 from coord.raft.types import EntryKind, Incarnation, Index, LogSlice, NodeId, Term
@@ -55,7 +55,7 @@ class Sent:
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> Cancellable:
         """Kept for the test to run."""
-        assert delay_ms == NEWS_HELD_MS
+        assert delay_ms == DEFERRAL_MS
         self.timers.append(call)
         return Mock()
 
@@ -78,15 +78,15 @@ class Sent:
         return [peer for peer, _ in taken]
 
 
-def test_news_of_a_commit_go_last_and_only_the_newest() -> None:
+def test_deferred_commits_go_last_and_only_the_newest() -> None:
     """They are taken once."""
     sent = Sent()
     sent.add(commit(FOLLOWER, 6), commit(OTHER, 6), commit(FOLLOWER, 7))
     sent.outbox.send()
     before = sent.peers()
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
     told, sent.batches = sent.batches, []
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
 
     assert before == []
     assert told == [(FOLLOWER, [commit(FOLLOWER, 7)]), (OTHER, [commit(OTHER, 6)])]
@@ -106,11 +106,11 @@ def test_a_round_replaces_the_one_queued_before_it() -> None:
     """News of a commit stays, because it may reach further than a round's commit index."""
     sent = Sent()
     sent.outbox.forwarded(FOLLOWER)
-    news, newest = commit(FOLLOWER, 7), commit(FOLLOWER, 6, read_round=4)
-    sent.add(news, commit(FOLLOWER, 6, read_round=3), newest)
+    deferred, newest = commit(FOLLOWER, 7), commit(FOLLOWER, 6, read_round=4)
+    sent.add(deferred, commit(FOLLOWER, 6, read_round=3), newest)
     sent.outbox.send()
 
-    assert sent.batches == [(FOLLOWER, [news, newest])]
+    assert sent.batches == [(FOLLOWER, [deferred, newest])]
 
 
 def test_what_is_committed_is_acknowledged_last() -> None:
@@ -120,7 +120,7 @@ def test_what_is_committed_is_acknowledged_last() -> None:
     sent.add(accepted[0])
     sent.outbox.send()
     early = sent.peers()
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
     last = sent.peers()
     sent.add(accepted[1])
     sent.outbox.send()
@@ -163,13 +163,13 @@ def test_a_majority_gets_the_entries_first() -> None:
     assert sent.peers() == [4, 2]
 
 
-def test_entries_take_the_place_of_news_when_writes_follow_each_other() -> None:
+def test_entries_replace_a_deferred_commit_when_writes_follow_each_other() -> None:
     """One message for each write, not two."""
     sent = Sent()
     sent.write(after_ms=100)
-    sent.write(after_ms=NEWS_HELD_MS)
+    sent.write(after_ms=DEFERRAL_MS)
     sent.add(commit(FOLLOWER, 7), commit(OTHER, 7))
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
     held = sent.peers()
     sent.add(entries(FOLLOWER))
     sent.outbox.add(OTHER, "something else")
@@ -180,39 +180,39 @@ def test_entries_take_the_place_of_news_when_writes_follow_each_other() -> None:
         (FOLLOWER, [entries(FOLLOWER)]),
         (OTHER, ["something else", commit(OTHER, 7)]),
     ]
-    assert not sent.outbox.news
+    assert not sent.outbox.deferred
 
 
-def test_news_leaves_in_time_when_no_write_follows() -> None:
+def test_a_deferred_commit_leaves_in_time_when_no_write_follows() -> None:
     """One timer, however often it is put off; the flush that it asks for sends."""
     sent = Sent()
     sent.write(after_ms=100)
     sent.write(after_ms=1)
     sent.add(commit(FOLLOWER, 6))
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
     sent.add(commit(FOLLOWER, 7))
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
     (end_hold,) = sent.timers
     end_hold()
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
 
     assert sent.flushes_due == 1
     assert sent.batches == [(FOLLOWER, [commit(FOLLOWER, 7)])]
 
 
-def test_news_of_a_lone_write_leaves_at_once() -> None:
+def test_the_commit_of_a_lone_write_leaves_at_once() -> None:
     """Nothing says that another one will follow."""
     sent = Sent()
     sent.write(after_ms=100)
-    sent.write(after_ms=NEWS_HELD_MS + 1)
+    sent.write(after_ms=DEFERRAL_MS + 1)
     sent.add(commit(FOLLOWER, 7))
-    sent.outbox.send_news()
+    sent.outbox.send_deferred()
 
     assert sent.peers() == [FOLLOWER]
     assert not sent.timers
 
 
-def test_news_does_not_wait_for_a_busy_node() -> None:
+def test_a_deferred_commit_does_not_wait_for_a_busy_node() -> None:
     """Not for the next write either: this node will not take it soon."""
     sent = Sent()
     sent.write(after_ms=100)

@@ -125,7 +125,7 @@ def test_a_candidate_becomes_a_member_when_the_membership_lists_it() -> None:
     assert made.judge(hello(1), newcomer).standing is Standing.MEMBER
 
 
-def test_founders_are_candidates_for_each_other() -> None:
+def test_initial_members_are_candidates_for_each_other() -> None:
     """Before there is a cluster no message flows; only configured peers may come."""
     own = hello(1, cluster_id=b"", empty=True)
     made = roster()
@@ -135,7 +135,7 @@ def test_founders_are_candidates_for_each_other() -> None:
     assert made.judge(own, replace(own, node_id=NodeId(7))).standing is Standing.REFUSED
 
 
-def test_a_founder_that_is_not_ready_is_a_candidate_even_if_listed() -> None:
+def test_an_initial_member_that_is_not_ready_is_a_candidate_even_if_listed() -> None:
     """It has no log yet: messages before it knows its cluster would be lost anyway."""
     late = hello(2, cluster_id=b"", empty=True)
 
@@ -156,7 +156,7 @@ def test_a_node_that_slept_believes_a_newer_membership_that_lists_both() -> None
     own = hello(1, index=10)
     new = hello(5, index=50, membership=membership(1, 5, 6))
 
-    assert made.vouch(own, new)
+    assert made.adopt_membership(own, new)
     assert made.judge(own, new).standing is Standing.MEMBER
     assert {5, 6} <= made.targets().keys()
 
@@ -176,7 +176,7 @@ def test_no_other_membership_is_believed(peer: Hello) -> None:
     """A removed node must not talk itself back in."""
     made = roster(1, 2, 3)
 
-    assert not made.vouch(hello(1, index=10), peer)
+    assert not made.adopt_membership(hello(1, index=10), peer)
     assert made.judge(hello(1, index=10), peer).standing is not Standing.MEMBER
 
 
@@ -186,10 +186,10 @@ def test_a_joining_node_believes_the_newest_membership_a_member_shows() -> None:
     own = hello(1, 99, empty=True)
     made = roster()
 
-    assert made.vouch(own, hello(2, index=50, membership=membership(1, 2, 5)))
+    assert made.adopt_membership(own, hello(2, index=50, membership=membership(1, 2, 5)))
     assert 5 in made.targets()
     assert made.judge(own, hello(5, index=50)).standing is Standing.MEMBER
-    assert made.vouch(own, hello(5, index=60, membership=membership(1, 5, 6)))
+    assert made.adopt_membership(own, hello(5, index=60, membership=membership(1, 5, 6)))
     assert made.judge(own, hello(6, index=60)).standing is Standing.MEMBER
 
 
@@ -197,7 +197,7 @@ def test_a_joining_node_believes_nobody_who_is_no_member_himself() -> None:
     """One that was removed shows what it knew, for ever."""
     own = hello(1, 99, empty=True)
 
-    assert not roster().vouch(own, hello(2, index=50, membership=membership(1, 5)))
+    assert not roster().adopt_membership(own, hello(2, index=50, membership=membership(1, 5)))
 
 
 def test_who_has_joined_is_believed_in_the_same_life() -> None:
@@ -211,7 +211,7 @@ def test_who_has_joined_is_believed_in_the_same_life() -> None:
     assert shown == hello(2, index=7, membership=membership(1, 2))
 
     wiped = roster()
-    assert wiped.vouch(hello(1, empty=True), shown)
+    assert wiped.adopt_membership(hello(1, empty=True), shown)
     assert wiped.judge(hello(1, empty=True), shown).standing is Standing.MEMBER
 
 
@@ -231,7 +231,7 @@ def test_who_was_let_in_by_a_lost_leader_believes_a_member_it_has_never_heard_of
     guest.set_members(Membership((member(1), member(2, 99, MemberRole.JOINING), member(3))), 28)
     leader = hello(4, index=900, membership=membership(2, 3, 4))
 
-    assert guest.vouch(guest.introduction(own, 28), leader)
+    assert guest.adopt_membership(guest.introduction(own, 28), leader)
     assert guest.judge(own, leader).standing is Standing.MEMBER
     assert 4 in guest.targets()
 
@@ -239,7 +239,7 @@ def test_who_was_let_in_by_a_lost_leader_believes_a_member_it_has_never_heard_of
 def test_a_shown_membership_is_forgotten_once_the_log_has_caught_up() -> None:
     """From then on only the log counts."""
     made = roster(1, 2, 3)
-    made.vouch(hello(1, index=10), hello(5, index=50, membership=membership(1, 5)))
+    made.adopt_membership(hello(1, index=10), hello(5, index=50, membership=membership(1, 5)))
     made.set_members(membership(1, 2), 50)
 
     assert made.targets() == {2: "h2:2281"}

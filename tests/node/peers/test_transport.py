@@ -56,7 +56,7 @@ class Node:
             self.hello, self.roster, jitter=lambda n: n - 1, on_fatal=self.fatal.append
         )
         self.heard: list[tuple[Any, ...]] = []
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         self._hear("messages", peer, incarnation, *messages)
@@ -69,13 +69,13 @@ class Node:
 
     def _hear(self, *what: Any) -> None:
         self.heard.append(what)
-        self._news.set()
+        self._changed.set()
 
     async def until(self, done: Callable[[], object]) -> None:
         """Wait for something heard to make ``done`` true."""
         while not done():
-            self._news.clear()
-            await self._news.wait()
+            self._changed.clear()
+            await self._changed.wait()
 
     async def hears(self, *what: Any) -> None:
         await self.until(lambda: what in self.heard)
@@ -352,7 +352,7 @@ async def test_a_removed_member_loses_its_links(start: Start) -> None:
     assert not first.transport.send(N2, [DigestSample(1, 1)])
 
 
-async def test_news_of_a_node_reach_its_peers(start: Start) -> None:
+async def test_updates_of_a_node_reach_its_peers(start: Start) -> None:
     """A hello on a live link replaces the first one."""
     first, second = await connected_pair(start)
     second.heard.clear()
@@ -360,7 +360,7 @@ async def test_news_of_a_node_reach_its_peers(start: Start) -> None:
     await second.hears("up", 1, 10)
 
 
-async def test_news_during_an_introduction_are_not_lost(start: Start) -> None:
+async def test_updates_during_an_introduction_are_not_lost(start: Start) -> None:
     """What has changed between our hello and the answer to it is told after the answer."""
     first = await start(1)
     listener, peer = await raw_listener(first)

@@ -200,7 +200,7 @@ class SimTransport:
         return replace(self.own, to=hello.node_id)
 
     def _admit(self, link: PeerStream) -> bool:
-        if self._roster.vouch(self.own, link.hello):
+        if self._roster.adopt_membership(self.own, link.hello):
             self._dial_targets()
         link.standing = self._roster.judge(self.own, link.hello).standing
         return link.standing is not Standing.REFUSED

@@ -13,7 +13,7 @@ from coord.store.datadir.check_process import CheckProcessError, check_in_child,
 from coord.store.datadir.corruption_marker import SUSPECT_FILE, CorruptionMarker
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
-from tests.store.store_fixtures import DirectoryMachine, catch_up, founded, grow
+from tests.store.store_fixtures import DirectoryMachine, bootstrapped, catch_up, grow
 
 DIES = """
 import ctypes, sys
@@ -47,7 +47,7 @@ def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
 def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
     """The log is examined, the tree built anew, and then nothing is held against it."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     state = store.machine.digest
     machine.kill(store)
@@ -66,7 +66,7 @@ def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
 def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
     """Damage that only the structure shows: the node does not start, today or tomorrow."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     machine.kill(store)
     CorruptionMarker(machine.directory).note("it ended")

@@ -35,8 +35,8 @@ from tests.store.store_fixtures import (
     DirectoryMachine,
     Machine,
     SimMachine,
+    bootstrapped,
     catch_up,
-    founded,
     grow,
     settle,
     state_of,
@@ -62,9 +62,9 @@ def test_a_new_store_is_empty(machine: Machine) -> None:
     store.close(clean=True)
 
 
-def test_founding_is_durable(machine: Machine) -> None:
+def test_bootstrap_is_durable(machine: Machine) -> None:
     """Cluster, first term, first membership and identity are there after a power loss."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     incarnation = store.incarnation
     machine.lose_power(store)
     store = machine.open()
@@ -89,7 +89,7 @@ def test_joining_is_durable(machine: Machine) -> None:
 
 def test_a_kill_keeps_the_tree(machine: Machine) -> None:
     """After kill -9 the tree is trusted and stands where it stood."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
     machine.kill(store)
@@ -101,7 +101,7 @@ def test_a_kill_keeps_the_tree(machine: Machine) -> None:
 
 def test_a_clean_close_survives_a_reboot(machine: Machine) -> None:
     """A synced tree is trusted under the next boot too, and dirty again once it is open."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
     store.close(clean=True)
@@ -122,7 +122,7 @@ def test_a_clean_close_survives_a_reboot(machine: Machine) -> None:
 
 def test_power_loss_rebuilds_from_the_whole_log(machine: Machine) -> None:
     """Without a snapshot the tree is built from nothing and every entry of the log."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
     machine.lose_power(store)
@@ -136,7 +136,7 @@ def test_power_loss_rebuilds_from_the_whole_log(machine: Machine) -> None:
 
 def test_power_loss_rebuilds_from_snapshot_and_log(machine: Machine) -> None:
     """With a snapshot the tree starts there and the log brings it up to date."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
     grow(store, 30)
@@ -151,7 +151,7 @@ def test_power_loss_rebuilds_from_snapshot_and_log(machine: Machine) -> None:
 
 def test_power_loss_twice_and_a_kill_while_rebuilding(machine: Machine) -> None:
     """A rebuilt tree that was never brought up to date is rebuilt again without harm."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     before = state_of(store)
     generations = []
@@ -176,7 +176,7 @@ def compact(store: MemberStore) -> None:
 
 def two_snapshots(machine: Machine) -> MemberStore:
     """A store whose log was cut behind the older of two snapshots, at 101 and 151."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 100)
     take(machine, store)
     grow(store, 50)
@@ -263,7 +263,7 @@ def open_after_lost_entries(machine: Machine, proof: str) -> str:
 def test_a_tree_ahead_of_its_log_is_rebuilt(machine: Machine) -> None:
     """Applied beyond the end of the log: the log was reverted or replaced. Nothing is applied
     before it is durable, so the node must not take part any more."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     store.machine.flush_tree()
     rewrite_log(store, 40, 2)
@@ -274,7 +274,7 @@ def test_a_tree_ahead_of_its_log_is_rebuilt(machine: Machine) -> None:
 
 def test_a_tree_of_another_term_is_rebuilt(machine: Machine) -> None:
     """The entry that was applied is not the one in the log."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     store.machine.flush_tree()
     rewrite_log(store, 51, 2)
@@ -285,7 +285,7 @@ def test_a_tree_of_another_term_is_rebuilt(machine: Machine) -> None:
 
 def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
     """Applied before the first entry of the log: entries would be skipped."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
     write(store, 10)
@@ -298,7 +298,7 @@ def test_a_tree_behind_its_log_is_rebuilt(machine: Machine) -> None:
 
 def test_an_invalidated_tree_is_rebuilt_even_after_a_clean_close(machine: Machine) -> None:
     """A tree found to be wrong is not declared clean by closing."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     store.invalidate_tree()
     store.close(clean=True)
@@ -309,7 +309,7 @@ def test_an_invalidated_tree_is_rebuilt_even_after_a_clean_close(machine: Machin
 
 def test_the_record_is_dirty_before_the_tree_is_opened(machine: Machine) -> None:
     """Dirty under this boot is durable before anything could have been written."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     store.close(clean=True)
     store = machine.open()
     assert store.log.shutdown_marker == CleanShutdownMarker(
@@ -360,7 +360,7 @@ def test_another_nodes_directory_is_refused(tmp_path: Path) -> None:
 def test_a_replaced_tree_file_is_noticed(tmp_path: Path) -> None:
     """A tree restored from a copy is another file, whatever it holds."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     store.close(clean=True)
     tree = tmp_path / "data" / "tree-1" / "data.mdb"
@@ -374,7 +374,7 @@ def test_a_replaced_tree_file_is_noticed(tmp_path: Path) -> None:
 def test_a_lost_log_is_not_a_new_directory(tmp_path: Path) -> None:
     """Without its log a used directory is refused: its votes and entries are gone."""
     machine = DirectoryMachine(tmp_path / "data")
-    founded(machine).close(clean=True)
+    bootstrapped(machine).close(clean=True)
     shutil.rmtree(tmp_path / "data" / "log")
     with pytest.raises(CorruptionError, match="missing, though the directory was in use"):
         machine.open()
@@ -383,7 +383,7 @@ def test_a_lost_log_is_not_a_new_directory(tmp_path: Path) -> None:
 def test_an_empty_log_file_is_not_a_new_log(tmp_path: Path) -> None:
     """An emptied data file is lost data, never silently initialised again."""
     machine = DirectoryMachine(tmp_path / "data")
-    founded(machine).close(clean=True)
+    bootstrapped(machine).close(clean=True)
     (tmp_path / "data" / "log" / "data.mdb").write_bytes(b"")
     with pytest.raises(CorruptionError, match="0 bytes is below the minimum"):
         machine.open()
@@ -392,7 +392,7 @@ def test_an_empty_log_file_is_not_a_new_log(tmp_path: Path) -> None:
 def test_a_newer_log_format_is_refused_and_the_lock_released(tmp_path: Path) -> None:
     """Data of a newer version is left alone; the failed open holds nothing."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     env = store.log._env
     table = env.table("meta")
     with env.write() as txn:
@@ -415,7 +415,7 @@ def test_leftovers_of_crashes_are_removed(tmp_path: Path) -> None:
     """Half-built trees, other generations and drafts do not pile up."""
     data = tmp_path / "data"
     machine = DirectoryMachine(data)
-    founded(machine).close(clean=True)
+    bootstrapped(machine).close(clean=True)
     (data / "tree-9.new").mkdir()
     (data / "tree-0").mkdir()
     (data / "snapshots" / "draft").write_bytes(b"half")
@@ -433,7 +433,7 @@ def test_leftovers_of_crashes_are_removed(tmp_path: Path) -> None:
 def test_a_simulated_disk_never_lets_a_lost_tree_be_opened() -> None:
     """The simulator's stand-in for an LMDB that aborts on damage."""
     machine = SimMachine()
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 5)
     shutdown_marker = store.log.shutdown_marker
     machine.lose_power(store)
@@ -447,7 +447,7 @@ def test_a_simulated_disk_may_lose_log_commits_that_were_not_synced() -> None:
     """With unsynced commits a crash keeps exactly the prefix it is told to keep."""
     machine = SimMachine()
     machine.disk = type(machine.disk)(sync_log=False)
-    store = founded(machine)
+    store = bootstrapped(machine)
     machine.disk.sync()
     for _ in range(3):
         write(store, 10)
@@ -462,7 +462,7 @@ def test_a_simulated_disk_may_lose_log_commits_that_were_not_synced() -> None:
 def test_a_wiped_simulated_disk_comes_back_as_somebody_else() -> None:
     """After a wipe the store is empty again."""
     machine = SimMachine()
-    founded(machine).close(clean=True)
+    bootstrapped(machine).close(clean=True)
     machine.disk.wipe()
     store = machine.open()
     assert store.is_empty()

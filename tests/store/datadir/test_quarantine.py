@@ -14,14 +14,14 @@ from coord.store.datadir.quarantine import QUARANTINE, DirectoryDoctor
 from coord.store.engine.lmdb_kv import DATA_FILE, open_environment
 from coord.store.log.log_records import FORMAT
 from coord.store.log.raft_log import LogWrite
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, founded, grow, take
+from tests.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow, take
 
 
 @pytest.fixture
 def machine(tmp_path: Path) -> DirectoryMachine:
     """A directory with two snapshots and a log that begins between them; nobody uses it."""
     made = DirectoryMachine(tmp_path / "data")
-    store = founded(made)
+    store = bootstrapped(made)
     for _ in range(2):
         grow(store, 50)
         take(made, store)

@@ -31,8 +31,8 @@ from coord.store.tables.schema import open_tables
 from tests.store.store_fixtures import (
     CLUSTER,
     DirectoryMachine,
+    bootstrapped,
     catch_up,
-    founded,
     grow,
     take,
     write,
@@ -46,7 +46,7 @@ WALL_MS = 1_800_000_000_001
 def machine(tmp_path: Path) -> DirectoryMachine:
     """A directory with two snapshots and a log that was cut; nobody uses it."""
     made = DirectoryMachine(tmp_path / "old")
-    store = founded(made)
+    store = bootstrapped(made)
     _own_something(store)
     for _ in range(2):
         grow(store, 50)
@@ -122,7 +122,7 @@ def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None
 def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
     """A young cluster has taken no snapshot yet."""
     old = DirectoryMachine(tmp_path / "old")
-    store = founded(old)
+    store = bootstrapped(old)
     grow(store, 20)
     expected = tree_of(store)
     old.kill(store)

@@ -14,7 +14,7 @@ import pytest
 
 from coord.model.errors import CoordError, StorageError
 from coord.store.engine.worker import InlineWorker, ThreadWorker, Worker
-from tests.store.store_fixtures import DirectoryMachine, founded, grow, state_of
+from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow, state_of
 
 Call = Callable[[], None]
 
@@ -82,7 +82,7 @@ def test_a_clean_stop_does_not_wait_for_a_long_copy(
 ) -> None:
     """The tree is synced and declared clean although a snapshot is still being copied from it."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     before = state_of(store)
     entered, proceed = Event(), Event()

@@ -297,7 +297,7 @@ def test_a_node_that_joined_is_a_guest_until_it_is_settled(env: Environment) -> 
     assert states == [(True, True), (True, True), (False, False), (False, False)]
 
 
-def test_a_founder_is_nobodys_guest(env: Environment) -> None:
+def test_an_initial_member_is_nobodys_guest(env: Environment) -> None:
     """Its own entry lists it."""
     log = RaftLog(env)
     log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)

@@ -23,8 +23,8 @@ from tests.store.store_fixtures import (
     Machine,
     SimMachine,
     StepWriter,
+    bootstrapped,
     catch_up,
-    founded,
     grow,
     settle,
     state_of,
@@ -86,7 +86,7 @@ class Leader:
 def follower(kind: Kind) -> tuple[Machine, MemberStore]:
     """Has applied 31 entries of term 1, and holds ten more that will have to go."""
     machine = kind.machine()
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     write(store, 10)
     return machine, store

@@ -11,7 +11,7 @@ from coord.store.apply.batch import ApplyContext
 from coord.store.log.raft_log import LogWrite
 from coord.store.tables.schema import open_tables
 from coord.store.tables.state import load_state
-from tests.store.store_fixtures import SimMachine, catch_up, founded, grow, take
+from tests.store.store_fixtures import SimMachine, bootstrapped, catch_up, grow, take
 
 pytestmark = pytest.mark.parametrize("level", range(2, FEATURE_LEVEL + 1))
 
@@ -25,7 +25,7 @@ def _apply(store, *entries):
 
 def test_the_barrier_changes_only_the_format_and_is_flushed(level):
     """The tree could be stored between the barrier and the raise, or a minute after them."""
-    store = founded(SimMachine())
+    store = bootstrapped(SimMachine())
     grow(store, 200)
     before = store.machine.digest, store.machine.history_floor
     _apply(store, commands.level_barrier(level))
@@ -43,7 +43,7 @@ def test_the_barrier_changes_only_the_format_and_is_flushed(level):
 def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrier, restart):
     """Released leaders write none, so an older release could rebuild the tree from their log."""
     machine = SimMachine()
-    store = founded(machine)
+    store = bootstrapped(machine)
     if has_barrier:
         _apply(store, commands.level_barrier(level))
     assert not store.snapshots.should_take()
@@ -69,7 +69,7 @@ def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrie
 def test_a_tree_that_an_older_release_applied_is_rebuilt_once(level, has_snapshot, monkeypatch):
     """That release's snapshot has the old format too, which must not cause another rebuild."""
     machine = SimMachine()
-    store = founded(machine)
+    store = bootstrapped(machine)
     with monkeypatch.context() as older_release:
         older_release.setattr(ApplyContext, "require_level", lambda _ctx, _level: None)
         _apply(store, commands.raise_feature_level(level))

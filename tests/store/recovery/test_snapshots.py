@@ -33,7 +33,7 @@ from tests.store.store_fixtures import (
     DirectoryMachine,
     Machine,
     SimMachine,
-    founded,
+    bootstrapped,
     grow,
     settle,
     state_of,
@@ -51,7 +51,7 @@ def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Machine:
 
 def test_a_snapshot_says_what_it_is(machine: Machine) -> None:
     """Index, term, membership, length and checksum describe the state and the file."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     meta = take(machine, store)
     assert (meta.index, meta.term, meta.membership) == (51, 1, MEMBERS)
@@ -65,7 +65,7 @@ def test_a_snapshot_says_what_it_is(machine: Machine) -> None:
 
 def test_a_snapshot_holds_the_state_it_was_begun_with(machine: Machine) -> None:
     """What is applied while the copy runs is not in it."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     taken: list[SnapshotMeta | BaseException] = []
     assert store.snapshots.take(taken.append)
@@ -80,7 +80,7 @@ def test_a_snapshot_holds_the_state_it_was_begun_with(machine: Machine) -> None:
 def test_the_older_snapshot_makes_room_for_a_new_one() -> None:
     """Only if that is enough. Otherwise both stay."""
     machine = SimMachine()
-    store = founded(machine)
+    store = bootstrapped(machine)
     metas = []
     for _ in range(2):
         grow(store, 20)
@@ -96,7 +96,7 @@ def test_the_older_snapshot_makes_room_for_a_new_one() -> None:
 
 def test_nothing_new_is_no_new_snapshot(machine: Machine) -> None:
     """Asked again without a change, the answer is the snapshot there is."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     first = take(machine, store)
     assert take(machine, store) == first
@@ -105,7 +105,7 @@ def test_nothing_new_is_no_new_snapshot(machine: Machine) -> None:
 
 def test_snapshots_survive_reopening_and_the_last_two_are_kept(machine: Machine) -> None:
     """Older ones go when a newer one is verified."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     metas = []
     for _ in range(4):
         grow(store, 10)
@@ -120,7 +120,7 @@ def test_snapshots_survive_reopening_and_the_last_two_are_kept(machine: Machine)
 
 def test_a_snapshot_being_sent_is_kept_with_the_log_behind_it(machine: Machine) -> None:
     """A transfer in progress outlives newer snapshots, and so does the log that follows it."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     sent = take(machine, store)
     for _ in range(4):
@@ -137,7 +137,7 @@ def test_a_snapshot_being_sent_is_kept_with_the_log_behind_it(machine: Machine) 
 
 def test_a_transfer_with_too_much_log_behind_it_is_not_waited_for(machine: Machine) -> None:
     """Beyond the bound the log is cut although a transfer goes on."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     store.snapshots._policy = replace(POLICY, log_behind_transfer_bytes_max=1_000)
     grow(store, 50)
     sent = take(machine, store)
@@ -152,7 +152,7 @@ def test_a_transfer_with_too_much_log_behind_it_is_not_waited_for(machine: Machi
 
 def test_the_log_is_compacted_only_behind_a_verified_snapshot(machine: Machine) -> None:
     """Without a snapshot nothing is cut; a copy that is not verified yet does not count."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 100)
     assert store.compaction_limit() == 1
     assert store.snapshots.take(lambda _: None)
@@ -164,7 +164,7 @@ def test_the_log_is_compacted_only_behind_a_verified_snapshot(machine: Machine) 
 
 def test_the_last_entries_always_stay(machine: Machine) -> None:
     """A follower that is a little behind still finds its entries in the log."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     store.snapshots._policy = replace(POLICY, log_entries_kept=70)
     grow(store, 50)
     take(machine, store)
@@ -179,7 +179,7 @@ def test_the_last_entries_always_stay(machine: Machine) -> None:
 
 def test_the_last_entries_go_if_they_are_large(machine: Machine) -> None:
     """Ten thousand values of a megabyte would fill a disk: a snapshot is shorter."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 50)
     take(machine, store)
     grow(store, 50)
@@ -202,7 +202,7 @@ def pretend_tree_of(store: MemberStore, size: int) -> list[int]:
 @pytest.mark.uncompiled
 def test_a_snapshot_is_due_when_the_log_has_outgrown_it(machine: Machine) -> None:
     """Log bytes since the last one must exceed both the minimum and the size of the tree."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     tree_bytes = pretend_tree_of(store, 1)
     assert not store.snapshots.should_take()
     while not store.snapshots.should_take():
@@ -224,7 +224,7 @@ def test_members_wait_for_each_other(tmp_path: Path) -> None:
     due_at = []
     for eighths in (0, 4):
         options = replace(OPTIONS, snapshots=replace(POLICY, delay_eighths=eighths))
-        store = founded(DirectoryMachine(tmp_path / f"{eighths}", options))
+        store = bootstrapped(DirectoryMachine(tmp_path / f"{eighths}", options))
         pretend_tree_of(store, 1)
         while not store.snapshots.should_take():
             grow(store, 5)
@@ -236,7 +236,7 @@ def test_members_wait_for_each_other(tmp_path: Path) -> None:
 
 def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
     """Whoever reads it fails with its own error, and the thread that copies is gone."""
-    store = founded(DirectoryMachine(tmp_path / "data"))
+    store = bootstrapped(DirectoryMachine(tmp_path / "data"))
     grow(store, 2_000)
     env = store.tree.flushed_engine()
     assert isinstance(env, LmdbEnvironment)
@@ -256,7 +256,7 @@ def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
 def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
     """It is dropped, the reason is reported, and the next try waits for more log."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     pretend_tree_of(store, 1)
     while not store.snapshots.should_take():
         grow(store, 20)
@@ -284,7 +284,7 @@ def test_a_snapshot_that_fails_its_check_does_not_count(tmp_path: Path) -> None:
 def test_a_failed_snapshot_is_retried_while_writes_are_refused(tmp_path: Path) -> None:
     """The log cannot grow then, so waiting for more of it would keep writes refused for ever."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     pretend_tree_of(store, 1)
     while not store.snapshots.should_take():
         grow(store, 20)
@@ -305,7 +305,7 @@ def test_a_snapshot_that_cannot_be_checked_is_not_left_behind(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its child was killed, say. Nothing is known about it, and the next one is written anew."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
 
     def fail(_: SnapshotMeta) -> None:
@@ -334,7 +334,7 @@ def unverified(machine: Machine) -> list[object]:
 def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None:
     """The next start removes what was written and not verified; what was arriving it keeps."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     env = store.tree.flushed_engine()
     with env.read() as txn:
@@ -348,7 +348,7 @@ def test_a_stop_during_the_check_leaves_nothing_for_good(tmp_path: Path) -> None
 
 def test_a_transfer_that_was_given_up_leaves_nothing_for_good(machine: Machine) -> None:
     """It goes once nobody has gone on with it between two snapshots of this node's own."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     meta = replace(take(machine, store), checksum=b"\xab" * 32)
     for offset in (0, 10):
@@ -365,7 +365,7 @@ def test_a_transfer_that_was_given_up_leaves_nothing_for_good(machine: Machine) 
 
 def test_a_tree_that_differs_from_its_digest_is_not_snapshotted(machine: Machine) -> None:
     """A record that apply did not write is found, although its own checksum is right."""
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 30)
     engine = store.tree.flushed_engine()
     nodes, key = engine.table("nodes"), bytes(16) + b"stray"
@@ -383,7 +383,7 @@ def test_a_tree_that_differs_from_its_digest_is_not_snapshotted(machine: Machine
 def test_an_unreadable_kept_snapshot_does_not_stop_the_start(tmp_path: Path) -> None:
     """A file cut short is left lying and not used."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, 20)
     meta = take(machine, store)
     store.close(clean=True)
@@ -401,7 +401,7 @@ def test_an_unreadable_kept_snapshot_does_not_stop_the_start(tmp_path: Path) -> 
 def snapshot_of(tmp_path: Path, entries: int = 60) -> tuple[Path, SnapshotMeta]:
     """A good snapshot file."""
     machine = DirectoryMachine(tmp_path / "data")
-    store = founded(machine)
+    store = bootstrapped(machine)
     grow(store, entries)
     meta = take(machine, store)
     store.close(clean=True)
@@ -608,7 +608,7 @@ def test_the_image_opens_in_place(tmp_path: Path) -> None:
 def test_both_tree_storages_hold_the_same_state(tmp_path: Path) -> None:
     """Both kinds of machine reach the same digest from the same entries."""
     directory, simulated = DirectoryMachine(tmp_path / "data"), SimMachine()
-    stores = [founded(directory), founded(simulated)]
+    stores = [bootstrapped(directory), bootstrapped(simulated)]
     for store in stores:
         grow(store, 40)
     assert state_of(stores[0]) == state_of(stores[1])

@@ -134,7 +134,7 @@ class Attachments:
             self._behind[conn] = _Behind(
                 wanted, self._now() + wait_ms, self._rounds.join(), conn, xid, request
             )
-            self._vouch_for(request)
+            self._count_as_heartbeat(request)
         else:
             self._start(conn, xid, request)
 
@@ -375,12 +375,12 @@ class Attachments:
             if pending.session != NO_SESSION:
                 self._liveness.heard(pending.session)
         for entry in self._behind.values():
-            self._vouch_for(entry.request)
+            self._count_as_heartbeat(entry.request)
         since_ms = self._now() - HANDSHAKE_MS_MAX
         for key in list(takewhile(lambda key: self._spent[key] <= since_ms, self._spent)):
             del self._spent[key]
 
-    def _vouch_for(self, request: Connect) -> None:
+    def _count_as_heartbeat(self, request: Connect) -> None:
         """The secret cannot be checked while the entry that opens the session is unapplied here."""
         machine, session = self._store.machine, request.session_id
         row = machine.sessions.get(session)
