@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import KIB
-from coord.node.core.leaders import KEPT, LeaderBook, Leadership
+from coord.node.core.leaders import KEPT, LeaderHistory, Leadership
 
 if TYPE_CHECKING:
     from coord.node.node import Node
@@ -72,7 +72,7 @@ def remember_leaders(node: Node, directory: Path) -> None:
 class _Writer:
     """Away from the loop, for the disk may be slow; one write at a time."""
 
-    def __init__(self, file: LeadersFile, book: LeaderBook) -> None:
+    def __init__(self, file: LeadersFile, book: LeaderHistory) -> None:
         self._file = file
         self._book = book
         self._writing: asyncio.Task[None] | None = None

@@ -211,7 +211,7 @@ class _ClusterLog:
             self._check_peer(now_ms, peer_id, peer, progress.get(peer_id))
 
     def _check_candidates(self) -> None:
-        candidates = {it.id for it in self._node.keeper.candidates} - self._peers.keys()
+        candidates = {it.id for it in self._node.membership_manager.candidates} - self._peers.keys()
         for peer in sorted(candidates - self._candidates):
             remedy = f"unless it was started with --observer, run `coord member add {peer}`"
             log.info("peer is not a member", extra={"peer": peer, "remedy": remedy})

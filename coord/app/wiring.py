@@ -339,7 +339,7 @@ def make_node(
         offload=node_loop.offload,
         audit=audit,
     )
-    node.keeper.shown(node.id, transport.own.as_dict())
+    node.membership_manager.shown(node.id, transport.own.as_dict())
     transport.position = lambda: store.machine.applied_index
     transport.set_feature_level(store.machine.feature_level)
     node.features.on_level = transport.set_feature_level

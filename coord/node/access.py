@@ -108,7 +108,7 @@ class NodeAccess:
 
     def waiting_to_join(self) -> Sequence[Member]:
         """Connected servers that could be added."""
-        return self._node.keeper.candidates
+        return self._node.membership_manager.candidates
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether the connection to a peer is up."""

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from coord.node.core.driver import Driver
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.gateway import Gateway
 
 
 class DiskGuard:
     """Keeps a local disk problem from stalling the cluster or this server's clients."""
 
-    def __init__(self, driver: Driver, spaces: SpaceBook, gateway: Gateway) -> None:
+    def __init__(self, driver: Driver, spaces: SpaceTracker, gateway: Gateway) -> None:
         self._driver = driver
         self._spaces = spaces
         self._gateway = gateway

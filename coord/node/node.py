@@ -17,14 +17,14 @@ from coord.node.admin.requests import Admin, Maintenance
 from coord.node.admin.status import NodeStatus, describe
 from coord.node.core.digest_exchange import DigestExchange
 from coord.node.core.driver import Driver
-from coord.node.core.features import FeatureKeeper
+from coord.node.core.features import FeatureLevels
 from coord.node.core.forwarding import PROGRESS_CHECK_MS, Forwarder
 from coord.node.core.history_drop import HistoryDropper
 from coord.node.core.housekeeping import Housekeeping
-from coord.node.core.leaders import LeaderBook
+from coord.node.core.leaders import LeaderHistory
 from coord.node.core.quota_warnings import QuotaWarnings
-from coord.node.core.replacement import MembershipKeeper
-from coord.node.core.space_tracker import SpaceBook
+from coord.node.core.replacement import MembershipManager
+from coord.node.core.space_tracker import SpaceTracker
 from coord.node.disk_guard import DiskGuard
 from coord.node.gateway.auth.hashing import HashQueue
 from coord.node.gateway.base.sampler import ADJUST_MS
@@ -102,11 +102,11 @@ class Node:
         self.driver = driver = Driver(
             raft, store, log_writer, transport, loop, scheduler, clock, self
         )
-        self.leaders = LeaderBook(self.id, clock, self.is_linked)
+        self.leaders = LeaderHistory(self.id, clock, self.is_linked)
         self.forwarder = Forwarder(driver, loop, self._unapplied)
-        self.spaces = SpaceBook(self.id, raft, store, self.is_linked)
-        self.keeper = keeper = MembershipKeeper(driver, self.id)
-        self.features = features = FeatureKeeper(
+        self.spaces = SpaceTracker(self.id, raft, store, self.is_linked)
+        self.membership_manager = membership_manager = MembershipManager(driver, self.id)
+        self.features = features = FeatureLevels(
             driver, store, self.id, settings.feature_level, self.is_linked, holds=settings.hold
         )
         self.housekeeping = Housekeeping(driver, store, log_writer)
@@ -121,7 +121,9 @@ class Node:
         self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
         hashing = HashQueue(offload or _inline(loop))
         self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
-        maintenance = Maintenance(self.keeper, self.housekeeping, self.history, self.features)
+        maintenance = Maintenance(
+            self.membership_manager, self.housekeeping, self.history, self.features
+        )
         self.admin = admin = Admin(context, maintenance, status, accounts, self.inspector, calls)
         self.gateway = Gateway(
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
@@ -136,14 +138,21 @@ class Node:
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = PeerRouter(
-            driver, self.forwarder, self.liveness, admin, self.digests, keeper, features, ticker
+            driver,
+            self.forwarder,
+            self.liveness,
+            admin,
+            self.digests,
+            membership_manager,
+            features,
+            ticker,
         )
         self._periodic = PeriodicTasks(self._upkeep_table())
 
     def _upkeep_table(self) -> tuple[tuple[int, Callable[[], None]], ...]:
         """(interval in ms, what to do that often)."""
         return (
-            (UPKEEP_MS, self.keeper.upkeep),
+            (UPKEEP_MS, self.membership_manager.upkeep),
             (UPKEEP_MS, self.features.upkeep),
             (UPKEEP_MS, self._settle),
             (CHECK_INTERVAL_MS, self.liveness.expiry.check),
@@ -277,7 +286,7 @@ class Node:
     def on_membership(self) -> None:
         """Connect to the new members."""
         self._transport.set_members(self.raft.membership)
-        self.keeper.report()
+        self.membership_manager.report()
 
     def on_send_failed(self, peer: NodeId) -> None:
         """Forwarded commands may be among what was dropped."""

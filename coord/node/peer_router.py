@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from coord.node.admin.requests import Admin
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
-    from coord.node.core.features import FeatureKeeper
+    from coord.node.core.features import FeatureLevels
     from coord.node.core.forwarding import Forwarder
-    from coord.node.core.replacement import MembershipKeeper
+    from coord.node.core.replacement import MembershipManager
     from coord.node.gateway.sessions.liveness import Liveness
     from coord.node.ticker import Ticker
     from coord.raft import NodeId
@@ -39,8 +39,8 @@ class PeerRouter:
         liveness: Liveness,
         admin: Admin,
         digests: DigestExchange,
-        keeper: MembershipKeeper,
-        features: FeatureKeeper,
+        membership_manager: MembershipManager,
+        features: FeatureLevels,
         ticker: Ticker,
     ) -> None:
         self._driver = driver
@@ -48,7 +48,7 @@ class PeerRouter:
         self._liveness = liveness
         self._admin = admin
         self._digests = digests
-        self._keeper = keeper
+        self._membership_manager = membership_manager
         self._features = features
         self._ticker = ticker
         self.linked: set[NodeId] = set()
@@ -72,7 +72,7 @@ class PeerRouter:
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """A peer introduced itself; if it leads, it may have missed what was forwarded."""
         self.linked.add(peer)
-        self._keeper.introduced(peer, hello)
+        self._membership_manager.introduced(peer, hello)
         self._features.introduced(peer, hello)
         if peer == self._driver.raft.leader:
             self._forwarder.resend_later()
@@ -82,7 +82,7 @@ class PeerRouter:
         self._ticker.check()  # The ticks until the campaign count from now.
         self._ticker.rouse()
         self.linked.discard(peer)
-        self._keeper.lost(peer)
+        self._membership_manager.lost(peer)
         self._driver.raft.link_lost(peer)
         self._driver.wake()
 

@@ -22,7 +22,7 @@ from coord.store.recovery.clean_shutdown import FileIdentity
 from coord.store.recovery.snapshot_file import checksum_of, open_sealed, seal_snapshot
 from coord.store.recovery.snapshot_store import SnapshotStore
 from coord.store.recovery.space import SpaceGuard
-from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.tree_recovery import TreeRecovery
 from coord.store.store import MemberStore, StoreOptions
 from coord.store.tables.tree_metadata import TreeMetadata, check_metadata, read_metadata
 
@@ -342,7 +342,7 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
     log = RaftLog(env)
     assert log.identity.node_id == options.node_id, "the disk belongs to another node"
     snapshot_storage = MemorySnapshotStorage(disk)
-    keeper = TreeKeeper(
+    recovery = TreeRecovery(
         MemoryTrees(disk),
         snapshot_storage,
         log,
@@ -355,14 +355,14 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         lambda: disk.free_bytes,
         disk.reserve,
         log.written_bytes,
-        lambda: keeper.machine.data_bytes,
+        lambda: recovery.machine.data_bytes,
         options.quota_bytes,
         snapshot_bytes=lambda: sum(meta.length for meta in snapshot_storage.kept()),
     )
     return MemberStore(
         log,
-        keeper,
-        SnapshotStore(snapshot_storage, keeper, log, options.snapshots, space),
+        recovery,
+        SnapshotStore(snapshot_storage, recovery, log, options.snapshots, space),
         space,
         InlineWorker,
         disk.close,

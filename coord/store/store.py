@@ -27,7 +27,7 @@ from coord.store.log.raft_log import RaftLog
 from coord.store.query.reader import TreeReader
 from coord.store.recovery.snapshot_store import SnapshotPolicy, SnapshotStore
 from coord.store.recovery.space import SpaceGuard
-from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.tree_recovery import TreeRecovery
 from coord.store.tables.write_behind import WriteBehind
 
 _HEADROOM_PER_BUFFER_BYTE: Final = 16
@@ -62,7 +62,7 @@ class MemberStore:
     def __init__(
         self,
         log: RaftLog,
-        keeper: TreeKeeper,
+        recovery: TreeRecovery,
         snapshots: SnapshotStore,
         space: SpaceGuard,
         make_worker: Callable[[Callable[[Callable[[], None]], object]], Worker],
@@ -72,7 +72,7 @@ class MemberStore:
         self.log: Final = log
         self.snapshots: Final = snapshots
         self.space: Final = space
-        self._keeper = keeper
+        self._recovery = recovery
         self._make_worker = make_worker
         self._worker: Worker | None = None
         self._on_close = on_close
@@ -104,21 +104,21 @@ class MemberStore:
     @property
     def machine(self) -> StateMachine:
         """The tree; another object after an installation."""
-        return self._keeper.machine
+        return self._recovery.machine
 
     @property
     def tree(self) -> WriteBehind:
         """The tree's environment; another object after an installation."""
-        return self._keeper.env
+        return self._recovery.env
 
     @property
     def rebuilt_because(self) -> str:
         """Why the tree was rebuilt when this store was opened; "" if it was not."""
-        return self._keeper.rebuilt_because
+        return self._recovery.rebuilt_because
 
     def reader(self) -> TreeReader:
         """A reader of the committed tree. After an installation, make another."""
-        return TreeReader(self._keeper.env)
+        return TreeReader(self._recovery.env)
 
     def is_empty(self) -> bool:
         """Never part of a cluster: may found one, or join one."""
@@ -129,13 +129,13 @@ class MemberStore:
         membership; every founder writes the same. Raises StorageError."""
         _, first = bootstrap_entries(membership)
         self.log.bootstrap(cluster_id, first, membership)
-        self._keeper.adopt_cluster()
+        self._recovery.adopt_cluster()
 
     def join(self, cluster_id: bytes) -> None:
         """Belong to a cluster that exists, durably; its leader sends the rest. Raises
         StorageError."""
         self.log.join(cluster_id)
-        self._keeper.adopt_cluster()
+        self._recovery.adopt_cluster()
 
     def compaction_limit(self) -> Index:
         """The log may be cut before this entry (see SnapshotStore.compaction_limit)."""
@@ -153,7 +153,7 @@ class MemberStore:
 
     def invalidate_tree(self) -> None:
         """The tree is wrong: the next start builds it anew. Raises StorageError."""
-        self._keeper.invalidate()
+        self._recovery.invalidate()
 
     def wait_worker(self, timeout_s: float) -> bool:
         """Wait for copying or checking that is under way; False if it still runs."""
@@ -166,5 +166,5 @@ class MemberStore:
             return
         self._closed = True
         idle = self.wait_worker(_WORKER_WAIT_S)
-        self._keeper.close(clean=clean, keep_open=not idle)
+        self._recovery.close(clean=clean, keep_open=not idle)
         self._on_close()

@@ -7,7 +7,7 @@ from typing import Any
 
 from coord.store.log import log_records
 from coord.store.query import reader
-from coord.store.recovery import tree_recovery as tree_keeper
+from coord.store.recovery import tree_recovery
 from coord.store.tables import schema
 from tests.corruption import worker
 
@@ -22,7 +22,7 @@ def main() -> None:
         (schema, "verify"),
         (reader, "verify"),
         (log_records, "check_record"),
-        (tree_keeper, "check_records"),
+        (tree_recovery, "check_records"),
     ):
         setattr(module, name, _believe)
     worker.main()

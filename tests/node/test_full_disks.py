@@ -7,7 +7,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.errors import NoSpaceError
-from coord.node.core.space_tracker import SpaceBook
+from coord.node.core.space_tracker import SpaceTracker
 from coord.node.peers.messages import SessionHeartbeats
 from tests.node.trio import Trio
 
@@ -91,7 +91,7 @@ def test_a_server_that_starts_full_waits_for_the_leader_before_it_accepts():
     server = Trio().follower
     fill(server)
 
-    spaces = SpaceBook(server.id, server.node.raft, server.store, server.node.is_linked)
+    spaces = SpaceTracker(server.id, server.node.raft, server.store, server.node.is_linked)
 
     assert not spaces.accepts_writes()
 
@@ -100,7 +100,7 @@ def test_a_server_that_starts_full_does_not_blame_the_other_disks(monkeypatch):
     """It logged that no majority had space before it had heard from anyone."""
     server = Trio().follower
     fill(server)
-    spaces = SpaceBook(server.id, server.node.raft, server.store, server.node.is_linked)
+    spaces = SpaceTracker(server.id, server.node.raft, server.store, server.node.is_linked)
     monkeypatch.setattr(server.node, "spaces", spaces)
 
     status = server.node.statistics()

@@ -13,7 +13,7 @@ from coord.node.admin.reconfig import is_in_force, wanted
 from coord.node.core.replacement import Addresses
 from coord.node.gateway.auth.identity import digest_of
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from tests.node.core.test_replacement import MEMBERS, hello, keeper, propose
+from tests.node.core.test_replacement import MEMBERS, hello, make_manager, propose
 from tests.node.single import Single
 from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
 from tests.protocol.jute import i64, text
@@ -35,8 +35,10 @@ def root(single: Single) -> ZooPeer:
 
 def never_applied(single: Single, monkeypatch: pytest.MonkeyPatch) -> None:
     """The leader reports a change as proposed that this node never gets to apply."""
-    monkeypatch.setattr(single.node.keeper, "reconfigure", lambda *_args: Membership(MEMBERS[:2]))
-    monkeypatch.setattr(single.node.keeper, "propose", lambda _change, done: done(None))
+    monkeypatch.setattr(
+        single.node.membership_manager, "reconfigure", lambda *_args: Membership(MEMBERS[:2])
+    )
+    monkeypatch.setattr(single.node.membership_manager, "propose", lambda _change, done: done(None))
 
 
 @pytest.fixture
@@ -100,11 +102,11 @@ def test_what_is_no_reconfiguration_is_refused(joining: str, leaving: str, membe
 
 def test_several_join_and_leave_in_one_change() -> None:
     """Those that are to vote do so when they have caught up."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(4), hello(44))
-    keeping.introduced(NodeId(5), hello(55))
+    raft, manager = make_manager()
+    manager.introduced(NodeId(4), hello(44))
+    manager.introduced(NodeId(5), hello(55))
 
-    assert propose(keeping, keeping.reconfigure({4: True, 5: False}, [3], keep=True)) == [
+    assert propose(manager, manager.reconfigure({4: True, 5: False}, [3], keep=True)) == [
         1,
         2,
         4,
@@ -116,17 +118,17 @@ def test_several_join_and_leave_in_one_change() -> None:
         (4, MemberRole.JOINING),
         (5, MemberRole.LEARNER),
     ]
-    assert keeping.candidates == []
+    assert manager.candidates == []
 
 
 def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> None:
     """What it said of itself is remembered until it is a member again."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(3), hello(99))
-    keeping.introduced(NodeId(4), hello(44))
-    propose(keeping, keeping.reconfigure({4: True}, [], keep=True))
+    raft, manager = make_manager()
+    manager.introduced(NodeId(3), hello(99))
+    manager.introduced(NodeId(4), hello(44))
+    propose(manager, manager.reconfigure({4: True}, [], keep=True))
     (raft.membership,) = raft.proposed
-    keeping.upkeep()
+    manager.upkeep()
 
     assert [(it.id, it.incarnation) for it in raft.proposed[1].members[2:]] == [(3, 99), (4, 44)]
 
@@ -141,15 +143,15 @@ def test_a_member_that_lost_its_disk_is_replaced_after_a_change_of_others() -> N
 )
 def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, client: str) -> None:
     """It cannot vote yet, and takes its place when it introduces itself."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     arguments = wanted(rq.Reconfig(line, "", "", -1))
     addresses = {node: Addresses(*rest) for node, *rest in arguments["addresses"]}
-    propose(keeping, keeping.reconfigure(dict(arguments["joining"]), [], True, addresses))
+    propose(manager, manager.reconfigure(dict(arguments["joining"]), [], True, addresses))
     (raft.membership,) = raft.proposed
     awaited = Member(NodeId(4), Incarnation(0), role, "h:1", client, election_port=2)
     assert raft.membership.members[-1] == awaited
-    keeping.introduced(NodeId(4), hello(44))
-    keeping.upkeep()
+    manager.introduced(NodeId(4), hello(44))
+    manager.upkeep()
 
     joined = raft.proposed[-1].members[-1]
     assert (joined.incarnation, joined.role) == (44, role)
@@ -157,36 +159,36 @@ def test_a_server_can_be_added_before_it_starts(line: str, role: MemberRole, cli
 
 def test_who_is_not_named_leaves_if_all_are() -> None:
     """A whole list replaces the members."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
 
-    assert propose(keeping, keeping.reconfigure({1: True, 2: True}, [], keep=False)) == [1, 2]
+    assert propose(manager, manager.reconfigure({1: True, 2: True}, [], keep=False)) == [1, 2]
     assert raft.proposed[0].members == MEMBERS[:2]
 
 
 def test_what_is_so_already_is_not_proposed() -> None:
     """Nor is the leaving of somebody unknown."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
 
-    assert propose(keeping, keeping.reconfigure({1: True}, [9], keep=True)) == [1, 2, 3]
+    assert propose(manager, manager.reconfigure({1: True}, [9], keep=True)) == [1, 2, 3]
     assert raft.proposed == []
 
 
 def test_a_learner_is_promoted() -> None:
     """Named as a participant."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     learner = Member(NodeId(4), Incarnation(14), MemberRole.LEARNER)
     raft.membership = replace(raft.membership, members=(*MEMBERS, learner))
-    propose(keeping, keeping.reconfigure({4: True}, [], keep=True))
+    propose(manager, manager.reconfigure({4: True}, [], keep=True))
 
     assert raft.proposed[0].members[-1] == replace(learner, role=MemberRole.JOINING)
 
 
 def test_a_participant_and_an_observer_swap_roles_in_one_change():
     """Even if no former voter remains."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     raft.membership = Membership((MEMBERS[0], replace(MEMBERS[1], role=MemberRole.LEARNER)))
     raft.caught_up = [2]
-    propose(keeping, keeping.reconfigure({1: False, 2: True}, [], keep=True))
+    propose(manager, manager.reconfigure({1: False, 2: True}, [], keep=True))
 
     assert [it.role for it in raft.proposed[0].members] == [MemberRole.LEARNER, MemberRole.VOTER]
 
@@ -218,9 +220,9 @@ def test_what_cannot_be_is_refused(
     joining: dict[int, bool], leaving: list[int], keep: bool
 ) -> None:
     """An unknown node, or nobody left to vote."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     with pytest.raises(BadArgumentsError):
-        propose(keeping, keeping.reconfigure(joining, leaving, keep=keep))
+        propose(manager, manager.reconfigure(joining, leaving, keep=keep))
     assert raft.proposed == []
 
 
@@ -260,7 +262,7 @@ def test_a_change_under_way_is_told(single: Single, monkeypatch: pytest.MonkeyPa
     def busy(*_args: object) -> Membership:
         raise MembershipError("another change is under way")
 
-    monkeypatch.setattr(single.node.keeper, "reconfigure", busy)
+    monkeypatch.setattr(single.node.membership_manager, "reconfigure", busy)
 
     assert root(single).call(reconfig(leaving="3")).err == -14
 
@@ -308,15 +310,15 @@ def test_a_client_that_leaves_is_not_waited_for(
 def test_a_wildcard_address_needs_feature_level_2():
     """Below it, the server's line cannot be published, and /zookeeper/config was emptied."""
     addresses = {4: Addresses("0.0.0.0:2888", "0.0.0.0:2181", 3888)}
-    raft, keeping = keeper(feature_level=1)
+    raft, manager = make_manager(feature_level=1)
     with pytest.raises(BadArgumentsError, match="feature level 2"):
-        propose(keeping, keeping.reconfigure({4: False}, [], True, addresses))
+        propose(manager, manager.reconfigure({4: False}, [], True, addresses))
     assert raft.proposed == []
 
     assert (
         propose(
-            keeping, keeping.reconfigure({4: False}, [], True, {4: Addresses("h:1", "h:3", 2)})
+            manager, manager.reconfigure({4: False}, [], True, {4: Addresses("h:1", "h:3", 2)})
         )[-1]
         == 4
     )
-    assert keeper(feature_level=2)[1].reconfigure({4: False}, [], True, addresses).find(4)
+    assert make_manager(feature_level=2)[1].reconfigure({4: False}, [], True, addresses).find(4)

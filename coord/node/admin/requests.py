@@ -70,10 +70,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from coord.node.admin.accounts import AccountAdmin
-    from coord.node.core.features import FeatureKeeper
+    from coord.node.core.features import FeatureLevels
     from coord.node.core.history_drop import HistoryDropper
     from coord.node.core.housekeeping import Housekeeping
-    from coord.node.core.replacement import MembershipKeeper
+    from coord.node.core.replacement import MembershipManager
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
     from coord.store.apply.applied import Applied
@@ -107,10 +107,10 @@ FOR_OPERATORS: Final = FOR_BACKUPS | LEADER_ONLY | {rq.SNAPSHOT, rq.LOG_TAIL, rq
 class Maintenance(NamedTuple):
     """The objects that carry out an operator's changes."""
 
-    keeper: MembershipKeeper
+    membership_manager: MembershipManager
     housekeeping: Housekeeping
     history: HistoryDropper
-    features: FeatureKeeper
+    features: FeatureLevels
 
 
 class Admin:
@@ -132,7 +132,7 @@ class Admin:
         self._driver = context.driver
         self._store = context.store
         self._replies = context.replies
-        self._keeper, self._housekeeping, self._history, self._features = maintenance
+        self._membership_manager, self._housekeeping, self._history, self._features = maintenance
         self._status = status
         self._super_digest = context.settings.super_digest
         self._inspector = inspector
@@ -286,7 +286,7 @@ class Admin:
             return
         with _checking_arguments(op):
             change, body = self._member_change(arguments)
-        self._keeper.propose(change, lambda error: done(error or body))
+        self._membership_manager.propose(change, lambda error: done(error or body))
 
     def _finish(self, conn: Connection, xid: int, outcome: list[Any] | CoordError) -> None:
         if isinstance(outcome, CoordError):
@@ -381,17 +381,21 @@ class Admin:
         ]
         waiting = [
             {"id": member.id, "incarnation": f"{member.incarnation:016x}", "peer": member.peer}
-            for member in self._keeper.candidates
+            for member in self._membership_manager.candidates
         ]
         return [members, raft.membership.is_joint, waiting]
 
     def _member_change(self, arguments: dict[str, Any]) -> tuple[Membership, list[Any]]:
         """The membership to propose, which for a dry run is the current one, and the answer."""
         if arguments["action"] == RECONFIGURE:
-            change = self._keeper.reconfigure(*_reconfiguration(arguments), _addresses(arguments))
+            change = self._membership_manager.reconfigure(
+                *_reconfiguration(arguments), _addresses(arguments)
+            )
             return change, [[int(member.id) for member in change.members]]
         current = self._driver.raft.membership
-        change = self._keeper.change(_text(arguments, "action"), _integer(arguments, "id"))
+        change = self._membership_manager.change(
+            _text(arguments, "action"), _integer(arguments, "id")
+        )
         names = ("voters", "majority", "may_fail")
         body = [dict(zip(names, tolerance(it), strict=True)) for it in (current, change)]
         return (current if arguments.get("dry_run") else change), body

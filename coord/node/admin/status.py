@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from coord.model.diagnosis import LinkFault
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
-    from coord.node.core.features import FeatureKeeper
+    from coord.node.core.features import FeatureLevels
     from coord.node.core.housekeeping import Housekeeping
-    from coord.node.core.leaders import LeaderBook, Leadership
-    from coord.node.core.replacement import MembershipKeeper
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.leaders import LeaderHistory, Leadership
+    from coord.node.core.replacement import MembershipManager
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.gateway import Gateway
     from coord.node.ports import Clock
     from coord.node.settings import NodeSettings
@@ -146,10 +146,10 @@ class StatusSource(Protocol):
     housekeeping: Housekeeping
     ticker: Ticker
     digests: DigestExchange
-    leaders: LeaderBook
-    features: FeatureKeeper
-    keeper: MembershipKeeper
-    spaces: SpaceBook
+    leaders: LeaderHistory
+    features: FeatureLevels
+    membership_manager: MembershipManager
+    spaces: SpaceTracker
 
     @property
     def is_stuck(self) -> bool:
@@ -212,7 +212,7 @@ def describe(node: StatusSource) -> NodeStatus:
         directory=network.get("directory", ""),
         instance=network.get("instance", ""),
         link_faults=faults,
-        candidates=tuple(int(it.id) for it in node.keeper.candidates),
+        candidates=tuple(int(it.id) for it in node.membership_manager.candidates),
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from coord.model.errors import CorruptionError
-from coord.node.core.digests import DigestBook, Verdict
+from coord.node.core.digests import DigestSamples, Verdict
 from coord.node.peers.messages import DigestSample
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class DigestExchange:
         self._driver = driver
         self._store = store
         self._on_fatal = on_fatal
-        self._samples = DigestBook(own_id)
+        self._samples = DigestSamples(own_id)
         self._last_shared = 0
         self.alarm = False
 

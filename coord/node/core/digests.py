@@ -27,7 +27,7 @@ class Verdict(Enum):
     SPLIT = "split"
 
 
-class DigestBook:
+class DigestSamples:
     """What each node said about each sampled index."""
 
     def __init__(self, own: NodeId) -> None:

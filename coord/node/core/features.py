@@ -34,7 +34,7 @@ class _Support(NamedTuple):
     holds: bool
 
 
-class FeatureKeeper:
+class FeatureLevels:
     """What each member announced in its hello, and the step that follows from it."""
 
     def __init__(

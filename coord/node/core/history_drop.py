@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from coord.node.core.forwarding import Forwarder
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.ports import Clock
     from coord.store.store import MemberStore
 
@@ -40,7 +40,7 @@ class HistoryDropper:
     """Proposes the command until the applied history shows its effect. Repeating it is harmless."""
 
     def __init__(
-        self, store: MemberStore, forwarder: Forwarder, spaces: SpaceBook, clock: Clock
+        self, store: MemberStore, forwarder: Forwarder, spaces: SpaceTracker, clock: Clock
     ) -> None:
         self._store = store
         self._forwarder = forwarder

@@ -41,7 +41,7 @@ class Leadership:
     reason: str
 
 
-class LeaderBook:
+class LeaderHistory:
     """The last ``KEPT`` leaders, oldest first. ``elections``: since the start, by reason."""
 
     def __init__(self, own_id: NodeId, clock: Clock, is_linked: Callable[[NodeId], bool]) -> None:

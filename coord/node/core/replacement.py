@@ -45,7 +45,7 @@ class Addresses(NamedTuple):
     election_port: int
 
 
-class MembershipKeeper:
+class MembershipManager:
     """Decides the next membership change; the Raft core decides whether it may happen now."""
 
     def __init__(self, driver: Driver, own_id: NodeId) -> None:

@@ -22,7 +22,7 @@ HISTORY_KEPT_BYTES: Final = 1 * MIB
 """So little history is not worth dropping. Each drop also adds history of its own."""
 
 
-class SpaceBook:
+class SpaceTracker:
     """What this node knows of its own disk and, while it leads, of the others'.
 
     The quota is no part of it: it is used up on every member at once.

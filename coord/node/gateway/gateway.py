@@ -26,7 +26,7 @@ from coord.node.scheduler import JobQueue
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.auth.audit import Audit
     from coord.node.gateway.auth.hashing import HashQueue
     from coord.node.gateway.context import Context
@@ -50,7 +50,7 @@ class Gateway:
     def __init__(
         self,
         context: Context,
-        spaces: SpaceBook,
+        spaces: SpaceTracker,
         hashing: HashQueue,
         admin: AdminService,
         reconfig: Service,

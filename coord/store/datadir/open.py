@@ -40,7 +40,7 @@ from coord.store.log.redo_environment import open_log
 from coord.store.recovery.clean_shutdown import read_boot_id
 from coord.store.recovery.snapshot_store import SnapshotStore
 from coord.store.recovery.space import ReserveFile, SpaceGuard, free_bytes_of, snapshot_bytes_in
-from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.tree_recovery import TreeRecovery
 from coord.store.store import MemberStore, StoreOptions
 
 __all__ = ["MemberStore", "StoreOptions", "open_member_store"]
@@ -95,7 +95,7 @@ def open_member_store(
         _require_own(directory, log.identity.node_id, options.node_id)
         snapshot_storage = DirectorySnapshotStorage(directory, check_snapshot)
         closers.append(snapshot_storage.close)
-        keeper = TreeKeeper(
+        recovery = TreeRecovery(
             DirectoryTrees(directory, options.map_bytes + _HISTORY_MAP_BYTES),
             snapshot_storage,
             log,
@@ -111,14 +111,14 @@ def open_member_store(
         free_bytes,
         reserve,
         log.written_bytes,
-        lambda: keeper.machine.data_bytes,
+        lambda: recovery.machine.data_bytes,
         options.quota_bytes,
-        lambda: keeper.env.unflushed_bytes,
+        lambda: recovery.env.unflushed_bytes,
         snapshot_bytes_in(directory / SNAPSHOTS),
     )
-    snapshots = SnapshotStore(snapshot_storage, keeper, log, options.snapshots, space)
+    snapshots = SnapshotStore(snapshot_storage, recovery, log, options.snapshots, space)
     close, buffer_bytes = partial(_run_backwards, closers), options.write_buffer_bytes
-    return MemberStore(log, keeper, snapshots, space, ThreadWorker, close, buffer_bytes)
+    return MemberStore(log, recovery, snapshots, space, ThreadWorker, close, buffer_bytes)
 
 
 def _make_directory(directory: Path) -> None:

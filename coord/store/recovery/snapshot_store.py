@@ -28,7 +28,7 @@ from coord.store.log.log_writer import LogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.recovery.interfaces import SnapshotStorage
 from coord.store.recovery.space import SpaceGuard
-from coord.store.recovery.tree_recovery import TreeKeeper
+from coord.store.recovery.tree_recovery import TreeRecovery
 
 RETRY_CHECKS: Final = 30
 """Calls of ``should_take`` after which a failed snapshot is retried if writes are refused."""
@@ -62,13 +62,13 @@ class SnapshotStore:
     def __init__(
         self,
         storage: SnapshotStorage,
-        keeper: TreeKeeper,
+        recovery: TreeRecovery,
         log: RaftLog,
         policy: SnapshotPolicy,
         space: SpaceGuard,
     ) -> None:
         self._storage = storage
-        self._keeper = keeper
+        self._recovery = recovery
         self._log = log
         self._policy = policy
         self._space = space
@@ -94,7 +94,7 @@ class SnapshotStore:
         space.look()
 
     def _sizes(self) -> tuple[int, int]:
-        env = self._keeper.env
+        env = self._recovery.env
         with suppress(*env.failures):  # Apply deals with a tree that cannot be read.
             self._tree_bytes = env.used_bytes()
         return self._kept[0].length if self._kept else 0, self._tree_bytes + env.unflushed_bytes
@@ -138,7 +138,7 @@ class SnapshotStore:
                 return True
         if grown <= self._policy.log_bytes_min:
             return False
-        wanted = max(self._policy.log_bytes_min, self._keeper.env.used_bytes())
+        wanted = max(self._policy.log_bytes_min, self._recovery.env.used_bytes())
         return grown > wanted + wanted * self._policy.delay_eighths // 8
 
     def _newest_index(self) -> int:
@@ -147,7 +147,7 @@ class SnapshotStore:
     def _note_level(self) -> None:
         """Ask for a snapshot if a released leader has raised the feature level without a barrier.
         An older release that rebuilds the tree then starts from that snapshot, and refuses it."""
-        machine = self._keeper.machine
+        machine = self._recovery.machine
         if machine.feature_level != self._level:
             first = max(self._searched, self._newest_index() + 1, self._log.first_index())
             if lacks_barrier(self._log, first, machine.applied_index):
@@ -164,7 +164,7 @@ class SnapshotStore:
         if self._busy:
             return False
         # The log and the tree grow during the copy, and must not find the disk full.
-        ample = 2 * (self._keeper.env.used_bytes() + self._space.reserve_bytes)
+        ample = 2 * (self._recovery.env.used_bytes() + self._space.reserve_bytes)
         # Deleted space returns with a delay, so it must not be measured again here.
         fits = not self._space.shortage(ample) or self.make_room()
         shortage = "" if fits else self._shortage()
@@ -173,7 +173,7 @@ class SnapshotStore:
             on_done(StorageError(f"not enough space to take a snapshot: {shortage}; {advice}"))
             return True
         try:
-            env = self._keeper.env.flushed_engine() if flush else self._keeper.env.engine
+            env = self._recovery.env.flushed_engine() if flush else self._recovery.env.engine
         except StorageError as error:
             on_done(error)
             return True
@@ -207,7 +207,7 @@ class SnapshotStore:
         return True
 
     def _shortage(self) -> str:
-        return self._space.shortage(self._keeper.env.used_bytes())
+        return self._space.shortage(self._recovery.env.used_bytes())
 
     def make_room(self) -> bool:
         """Delete the older snapshots if a new one then fits: without it the log only grows. One
@@ -216,7 +216,7 @@ class SnapshotStore:
             return False
         older, in_use = self._kept[1:], self._sent | self._sent_before
         for spare in ([meta for meta in older if meta.checksum not in in_use], list(older)):
-            needed = self._keeper.env.used_bytes() - sum(meta.length for meta in spare)
+            needed = self._recovery.env.used_bytes() - sum(meta.length for meta in spare)
             if not self._space.shortage(needed):
                 for meta in spare:
                     self._storage.drop(meta)
@@ -244,7 +244,7 @@ class SnapshotStore:
     def _note_kept(self) -> None:
         # One that arrived and was not installed before a crash is ahead of this node: it neither
         # covers this node's log nor is this node's to send.
-        applied = self._keeper.machine.applied_index
+        applied = self._recovery.machine.applied_index
         self._kept = tuple(meta for meta in self._storage.kept() if meta.index <= applied)
         self._log.set_snapshot(self.newest())
 
@@ -383,9 +383,9 @@ class SnapshotStore:
         self._log_writer.submit(write, on_done)
 
     @property
-    def keeper(self) -> TreeKeeper:
+    def recovery(self) -> TreeRecovery:
         """The tree to be replaced."""
-        return self._keeper
+        return self._recovery
 
     def run(
         self,
@@ -412,7 +412,7 @@ class _Installation:
         self._store = store
         self._meta = meta
         self._on_done = on_done
-        self._generation = store.keeper.generation + 1
+        self._generation = store.recovery.generation + 1
 
     def begin(self) -> None:
         self._store.run(lambda: self._store.verify_arrived(self._meta), self._verified)
@@ -422,7 +422,7 @@ class _Installation:
             self._store.not_installed()
             self._on_done(outcome)
             return
-        shutdown_marker = self._store.keeper.announced(self._generation)
+        shutdown_marker = self._store.recovery.announced(self._generation)
         self._store.submit(
             LogWrite(install=self._meta, shutdown_marker=shutdown_marker), self._recorded
         )
@@ -434,7 +434,7 @@ class _Installation:
         self._store.run(self._build, self._built)
 
     def _build(self) -> SnapshotMeta:
-        self._store.keeper.build(self._generation, self._meta)
+        self._store.recovery.build(self._generation, self._meta)
         return self._meta
 
     def _built(self, outcome: SnapshotMeta | CoordError) -> None:
@@ -442,7 +442,7 @@ class _Installation:
             # The log has already been replaced: from here on there is no way back.
             self._on_done(StorageError(f"the verified snapshot cannot be installed: {outcome}"))
             return
-        shutdown_marker = self._store.keeper.completed(self._generation)
+        shutdown_marker = self._store.recovery.completed(self._generation)
         self._store.submit(LogWrite(shutdown_marker=shutdown_marker), self._named)
 
     def _named(self, error: BaseException | None) -> None:
@@ -450,11 +450,11 @@ class _Installation:
             self._on_done(error)
             return
         try:
-            old: Environment = self._store.keeper.replace()
+            old: Environment = self._store.recovery.replace()
         except CoordError as failure:
             self._on_done(StorageError(f"the installed tree cannot be opened: {failure}"))
             return
         self._store.installed()
         self._on_done(None)
         old.close()
-        self._store.keeper.forget_old()
+        self._store.recovery.forget_old()

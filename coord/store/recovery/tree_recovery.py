@@ -26,7 +26,7 @@ NO_TREE_YET: Final = "no tree exists yet"
 """The one reason to build a tree that is not a fault: the directory is new or was just restored."""
 
 
-class TreeKeeper:
+class TreeRecovery:
     """The open tree and its trust record.
 
     Invariant: while a tree is open, the durable trust record names its file and says *dirty*.

@@ -1,8 +1,8 @@
-"""DigestBook: who is wrong when replicas differ."""
+"""DigestSamples: who is wrong when replicas differ."""
 
 from __future__ import annotations
 
-from coord.node.core.digests import DigestBook, Verdict
+from coord.node.core.digests import DigestSamples, Verdict
 from coord.node.peers.messages import DigestSample
 from coord.raft.types import Incarnation, Member, NodeId
 from tests.node.single import Moved, NoPeers
@@ -13,9 +13,9 @@ VOTERS = [OWN, B, C]
 
 def test_equal_digests_agree() -> None:
     """Three equal samples of one index are no news."""
-    book = DigestBook(OWN)
+    samples = DigestSamples(OWN)
 
-    verdicts = [book.note(node, 4096, 7, VOTERS) for node in VOTERS]
+    verdicts = [samples.note(node, 4096, 7, VOTERS) for node in VOTERS]
 
     assert verdicts == [Verdict.AGREED] * 3
 
@@ -23,48 +23,48 @@ def test_equal_digests_agree() -> None:
 def test_the_one_that_differs_from_a_majority_is_wrong() -> None:
     """Two others that agree against this node make it the minority, whatever came first."""
     for order in ([OWN, B, C], [B, C, OWN], [B, OWN, C]):
-        book = DigestBook(OWN)
+        samples = DigestSamples(OWN)
         said = {OWN: 1, B: 2, C: 2}
 
-        verdicts = [book.note(node, 4096, said[node], VOTERS) for node in order]
+        verdicts = [samples.note(node, 4096, said[node], VOTERS) for node in order]
 
         assert verdicts[-1] is Verdict.MINORITY
 
 
 def test_a_majority_with_this_node_is_not_its_problem() -> None:
     """The odd one out is somebody else, who finds out by itself."""
-    book = DigestBook(OWN)
-    book.note(B, 4096, 1, VOTERS)
-    book.note(OWN, 4096, 1, VOTERS)
+    samples = DigestSamples(OWN)
+    samples.note(B, 4096, 1, VOTERS)
+    samples.note(OWN, 4096, 1, VOTERS)
 
-    assert book.note(C, 4096, 9, VOTERS) is Verdict.AGREED
+    assert samples.note(C, 4096, 9, VOTERS) is Verdict.AGREED
 
 
 def test_two_answers_of_three_that_differ_wait_for_the_third() -> None:
     """Without a majority and without all answers nothing is decided."""
-    book = DigestBook(OWN)
-    book.note(OWN, 4096, 1, VOTERS)
+    samples = DigestSamples(OWN)
+    samples.note(OWN, 4096, 1, VOTERS)
 
-    assert book.note(B, 4096, 2, VOTERS) is Verdict.AGREED
+    assert samples.note(B, 4096, 2, VOTERS) is Verdict.AGREED
 
 
 def test_all_different_is_an_alarm_and_nobody_stops() -> None:
     """Nobody can tell who is right: SPLIT, not MINORITY."""
-    book = DigestBook(OWN)
-    book.note(OWN, 4096, 1, VOTERS)
-    book.note(B, 4096, 2, VOTERS)
+    samples = DigestSamples(OWN)
+    samples.note(OWN, 4096, 1, VOTERS)
+    samples.note(B, 4096, 2, VOTERS)
 
-    assert book.note(C, 4096, 3, VOTERS) is Verdict.SPLIT
+    assert samples.note(C, 4096, 3, VOTERS) is Verdict.SPLIT
 
 
 def test_a_learner_does_not_make_a_majority() -> None:
     """Only voters count: a learner that agrees with another node convicts nobody."""
-    book = DigestBook(OWN)
+    samples = DigestSamples(OWN)
     learner = NodeId(9)
-    book.note(OWN, 4096, 1, VOTERS)
-    book.note(B, 4096, 2, VOTERS)
+    samples.note(OWN, 4096, 1, VOTERS)
+    samples.note(B, 4096, 2, VOTERS)
 
-    assert book.note(learner, 4096, 2, VOTERS) is Verdict.AGREED
+    assert samples.note(learner, 4096, 2, VOTERS) is Verdict.AGREED
 
 
 def test_the_alarm_ends_once_all_voters_agree_on_something_newer() -> None:

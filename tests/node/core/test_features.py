@@ -1,11 +1,11 @@
-"""FeatureKeeper: the level is raised when the last member can follow, and not before."""
+"""FeatureLevels: the level is raised when the last member can follow, and not before."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from coord.model import commands
-from coord.node.core.features import FeatureKeeper
+from coord.node.core.features import FeatureLevels
 from coord.raft.types import Incarnation, Member, Membership, NodeId
 
 RAISE_TO_2 = [commands.level_barrier(2), commands.raise_feature_level(2)]
@@ -40,10 +40,10 @@ class FakeStore:
         self.machine = type("Machine", (), {"feature_level": 1})()
 
 
-def keeper_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureKeeper]:
+def levels_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureLevels]:
     """A keeper on node 1 that knows ``level``."""
     driver, store = FakeDriver(), FakeStore()
-    made: Any = FeatureKeeper(driver, store, NodeId(1), level, bool)  # type: ignore[arg-type]
+    made: Any = FeatureLevels(driver, store, NodeId(1), level, bool)  # type: ignore[arg-type]
     return driver, store, made
 
 
@@ -54,43 +54,43 @@ def hello(node: int, level: int) -> dict[str, Any]:
 
 def test_nothing_is_raised_while_a_member_is_unknown() -> None:
     """A member that has not introduced itself may be an old version."""
-    driver, _, keeper = keeper_of(2)
-    keeper.introduced(NodeId(2), hello(2, 2))
-    keeper.upkeep()
+    driver, _, levels = levels_of(2)
+    levels.introduced(NodeId(2), hello(2, 2))
+    levels.upkeep()
 
     assert driver.proposed == []
 
 
 def test_the_smallest_announced_level_counts() -> None:
     """Two nodes at 3 and one at 2 make 2."""
-    driver, _, keeper = keeper_of(3)
-    keeper.introduced(NodeId(2), hello(2, 3))
-    keeper.introduced(NodeId(3), hello(3, 2))
-    keeper.upkeep()
-    keeper.upkeep()
+    driver, _, levels = levels_of(3)
+    levels.introduced(NodeId(2), hello(2, 3))
+    levels.introduced(NodeId(3), hello(3, 2))
+    levels.upkeep()
+    levels.upkeep()
 
     assert driver.proposed == RAISE_TO_2, "proposed once"
 
 
 def test_the_announcement_of_an_old_incarnation_does_not_count() -> None:
     """A replaced node has to announce itself anew."""
-    driver, _, keeper = keeper_of(2)
-    keeper.introduced(NodeId(2), hello(2, 2))
-    keeper.introduced(NodeId(3), {"incarnation": 99, "feature_level": 2})
-    keeper.upkeep()
+    driver, _, levels = levels_of(2)
+    levels.introduced(NodeId(2), hello(2, 2))
+    levels.introduced(NodeId(3), {"incarnation": 99, "feature_level": 2})
+    levels.upkeep()
 
     assert driver.proposed == []
 
 
 def test_a_follower_proposes_nothing_and_a_new_leader_asks_again() -> None:
     """What was proposed in an earlier leadership may be lost."""
-    driver, _, keeper = keeper_of(2)
+    driver, _, levels = levels_of(2)
     for node in (2, 3):
-        keeper.introduced(NodeId(node), hello(node, 2))
-    keeper.upkeep()
+        levels.introduced(NodeId(node), hello(node, 2))
+    levels.upkeep()
     driver.accepts_proposals = False
-    keeper.upkeep()
+    levels.upkeep()
     driver.accepts_proposals = True
-    keeper.upkeep()
+    levels.upkeep()
 
     assert driver.proposed == RAISE_TO_2 * 2

@@ -9,7 +9,7 @@ from coord.node.core.leaders import (
     SILENCE,
     START,
     SUPERSEDED,
-    LeaderBook,
+    LeaderHistory,
 )
 from coord.raft.types import NO_NODE, NodeId, Term
 from tests.node.single import Hands, Single
@@ -22,27 +22,27 @@ class Scene:
 
     def __init__(self) -> None:
         self.linked = {OTHER, THIRD}
-        self.book = LeaderBook(ME, Hands(), self.linked.__contains__)
+        self.history = LeaderHistory(ME, Hands(), self.linked.__contains__)
 
     def lead(self, term: int, leader: NodeId) -> str:
         """Somebody leads; the reason that is noted."""
-        self.book.changed(Term(term), leader)
-        return self.book.kept[-1].reason
+        self.history.changed(Term(term), leader)
+        return self.history.kept[-1].reason
 
 
 def test_each_cause_has_its_word() -> None:
     """As far as this node can know."""
     scene = Scene()
     assert scene.lead(1, OTHER) == START
-    scene.book.changed(Term(2), NO_NODE)
+    scene.history.changed(Term(2), NO_NODE)
     assert scene.lead(2, THIRD) == SILENCE
     scene.linked.discard(THIRD)
     assert scene.lead(3, ME) == LINK_LOST
     assert scene.lead(4, OTHER) == SUPERSEDED
     assert scene.lead(5, ME) == SILENCE
-    scene.book.handing_over(Term(5))
+    scene.history.handing_over(Term(5))
     assert scene.lead(6, OTHER) == HANDED_OVER
-    assert scene.book.elections[SILENCE] == 2
+    assert scene.history.elections[SILENCE] == 2
 
 
 def test_the_cause_is_that_of_the_loss() -> None:
@@ -50,7 +50,7 @@ def test_the_cause_is_that_of_the_loss() -> None:
     scene = Scene()
     scene.lead(1, OTHER)
     scene.linked.discard(OTHER)
-    scene.book.changed(Term(1), NO_NODE)
+    scene.history.changed(Term(1), NO_NODE)
     scene.linked.add(OTHER)
     assert scene.lead(2, THIRD) == LINK_LOST
 
@@ -59,17 +59,17 @@ def test_the_same_leader_again_is_no_change() -> None:
     """Contact that was lost and found."""
     scene = Scene()
     scene.lead(1, OTHER)
-    scene.book.changed(Term(1), NO_NODE)
+    scene.history.changed(Term(1), NO_NODE)
     scene.lead(1, OTHER)
-    assert len(scene.book.kept) == 1
+    assert len(scene.history.kept) == 1
 
 
-def test_the_book_is_bounded() -> None:
+def test_the_samples_are_bounded() -> None:
     """The oldest go."""
     scene = Scene()
     for term in range(1, KEPT + 10):
         scene.lead(term, OTHER)
-    assert (len(scene.book.kept), scene.book.kept[0].term) == (KEPT, 10)
+    assert (len(scene.history.kept), scene.history.kept[0].term) == (KEPT, 10)
 
 
 def test_what_was_known_before_is_recalled() -> None:
@@ -78,14 +78,14 @@ def test_what_was_known_before_is_recalled() -> None:
     known.lead(1, OTHER)
     known.lead(2, THIRD)
     scene, seen = Scene(), []
-    scene.book.recall(known.book.kept)
-    scene.book.on_change = lambda: seen.append(len(scene.book.kept))
+    scene.history.recall(known.history.kept)
+    scene.history.on_change = lambda: seen.append(len(scene.history.kept))
     scene.lead(2, THIRD)
-    assert list(scene.book.kept) == list(known.book.kept)
-    assert scene.book.elections[START] == 1
+    assert list(scene.history.kept) == list(known.history.kept)
+    assert scene.history.elections[START] == 1
     assert not seen
     assert scene.lead(3, OTHER) == SILENCE
-    assert [it.term for it in scene.book.kept] == [1, 2, 3]
+    assert [it.term for it in scene.history.kept] == [1, 2, 3]
     assert seen == [3]
 
 

@@ -1,4 +1,4 @@
-"""MembershipKeeper: who is replaced, by whom, in how many steps."""
+"""MembershipManager: who is replaced, by whom, in how many steps."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import MembershipError, NotLeaderError
 from coord.node.admin.requests import RECONFIGURE
-from coord.node.core.replacement import MembershipKeeper, tolerance
+from coord.node.core.replacement import MembershipManager, tolerance
 from coord.raft import MembershipChange
 from coord.raft.types import Incarnation, Index, Member, MemberRole, Membership, NodeId
 from tests.sim.cluster import Cluster
@@ -54,16 +54,16 @@ class FakeDriver:
         """A flush would follow."""
 
 
-def keeper(feature_level: int = 2) -> tuple[FakeRaft, MembershipKeeper]:
+def make_manager(feature_level: int = 2) -> tuple[FakeRaft, MembershipManager]:
     """A keeper on the leader, node 1."""
     driver: Any = FakeDriver(feature_level)
-    return driver.raft, MembershipKeeper(driver, NodeId(1))
+    return driver.raft, MembershipManager(driver, NodeId(1))
 
 
-def propose(keeping: MembershipKeeper, change: Membership) -> list[int]:
+def propose(manager: MembershipManager, change: Membership) -> list[int]:
     """Propose a change that must succeed, and return the ids of its members."""
     outcomes: list[Any] = []
-    keeping.propose(change, outcomes.append)
+    manager.propose(change, outcomes.append)
     assert outcomes == [None]
     return [member.id for member in change.members]
 
@@ -75,9 +75,9 @@ def hello(incarnation: int, peer: str = "new:1") -> dict[str, Any]:
 
 def test_a_wiped_voter_is_replaced_in_one_change_by_a_joining_learner() -> None:
     """Whoever leads afterwards can finish it: the intention is in the membership."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(3), hello(99))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(3), hello(99))
+    manager.upkeep()
 
     (change,) = raft.proposed
     assert change.members[:2] == MEMBERS[:2]
@@ -88,83 +88,83 @@ def test_a_wiped_voter_is_replaced_in_one_change_by_a_joining_learner() -> None:
 
 def test_a_wiped_learner_stays_a_learner() -> None:
     """Nobody becomes a voter by losing a disk."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     raft.membership = Membership((*MEMBERS[:2], replace(MEMBERS[2], role=MemberRole.LEARNER)))
-    keeping.introduced(NodeId(3), hello(99))
-    keeping.upkeep()
+    manager.introduced(NodeId(3), hello(99))
+    manager.upkeep()
 
     assert raft.proposed[0].members[2].role is MemberRole.LEARNER
 
 
 def test_members_as_listed_and_strangers_change_nothing() -> None:
     """A stranger waits until an operator adds it."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(3), {**hello(13, ""), "client": ""})
-    keeping.introduced(NodeId(4), hello(77))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(3), {**hello(13, ""), "client": ""})
+    manager.introduced(NodeId(4), hello(77))
+    manager.upkeep()
 
     assert raft.proposed == []
-    assert [member.id for member in keeping.candidates] == [4]
+    assert [member.id for member in manager.candidates] == [4]
 
 
 def test_adding_needs_an_introduction_and_makes_a_learner() -> None:
     """Its incarnation is known only from itself."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     with pytest.raises(MembershipError, match="not contacted the leader"):
-        keeping.change("add", 4)
-    keeping.introduced(NodeId(4), hello(77))
-    propose(keeping, keeping.change("add", 4))
+        manager.change("add", 4)
+    manager.introduced(NodeId(4), hello(77))
+    propose(manager, manager.change("add", 4))
 
     assert raft.proposed[0].members[3].role is MemberRole.LEARNER
 
 
 def test_a_node_that_nobody_could_reach_is_not_added() -> None:
     """It would be a member for good, and never get the log."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(4), hello(77, "0.0.0.0:2281"))
+    raft, manager = make_manager()
+    manager.introduced(NodeId(4), hello(77, "0.0.0.0:2281"))
     with pytest.raises(
         MembershipError, match=r"wildcard address 0\.0\.0\.0:2281.*--advertise-peer"
     ):
-        keeping.change("add", 4)
+        manager.change("add", 4)
     with pytest.raises(MembershipError, match="--advertise-peer"):
-        keeping.reconfigure({4: True}, [], True)
+        manager.reconfigure({4: True}, [], True)
     assert raft.proposed == []
 
 
 def test_a_member_that_moved_is_listed_where_it_is() -> None:
     """It has been started with other addresses; the leader itself too."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     known = replace(MEMBERS[2], peer="old:1", client="c:1", http="h:1")
     raft.membership = Membership((*MEMBERS[:2], known))
-    keeping.introduced(NodeId(3), {**hello(13, "new:1"), "empty": False})
-    keeping.upkeep()
+    manager.introduced(NodeId(3), {**hello(13, "new:1"), "empty": False})
+    manager.upkeep()
     assert raft.proposed == [Membership((*MEMBERS[:2], replace(known, peer="new:1")))]
 
     raft.membership = raft.proposed.pop()
-    keeping.shown(NodeId(1), {**hello(11, "first:1"), "empty": False})
-    keeping.upkeep()
+    manager.shown(NodeId(1), {**hello(11, "first:1"), "empty": False})
+    manager.upkeep()
     assert raft.proposed[0].members[0] == replace(MEMBERS[0], peer="first:1", client="c:1")
 
 
 def test_an_address_that_nobody_can_dial_replaces_none() -> None:
     """It says where a node listens, not where it is."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     raft.membership = Membership((*MEMBERS[:2], replace(MEMBERS[2], peer="p:1", client="c:1")))
-    keeping.introduced(NodeId(3), hello(13, "0.0.0.0:2281"))
-    keeping.upkeep()
+    manager.introduced(NodeId(3), hello(13, "0.0.0.0:2281"))
+    manager.upkeep()
     assert raft.proposed == []
 
 
 def test_who_was_removed_or_is_gone_takes_nobodys_place() -> None:
     """Such an introduction, kept for later, has made a new leader replace the member that another
     one had let in under that id."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(3), {**hello(99), "empty": False})
-    keeping.introduced(NodeId(2), hello(99))
-    keeping.lost(NodeId(2))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(3), {**hello(99), "empty": False})
+    manager.introduced(NodeId(2), hello(99))
+    manager.lost(NodeId(2))
+    manager.upkeep()
 
-    assert keeping.candidates == []
+    assert manager.candidates == []
     assert raft.proposed == []
 
 
@@ -180,20 +180,20 @@ def test_who_was_removed_or_is_gone_takes_nobodys_place() -> None:
 )
 def test_a_change_that_makes_no_sense_says_why(action: str, node: int, reason: str) -> None:
     """Before anything is proposed."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
 
     with pytest.raises(MembershipError, match=reason):
-        propose(keeping, keeping.change(action, node))
+        propose(manager, manager.change(action, node))
     assert raft.proposed == []
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
     """A cluster without voters cannot decide anything any more."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     raft.membership = Membership(MEMBERS[:1])
 
     with pytest.raises(MembershipError, match="last voter"):
-        keeping.change("remove", 1)
+        manager.change("remove", 1)
 
 
 @pytest.mark.parametrize(("voters", "expected"), [(1, (1, 1, 0)), (3, (3, 2, 1)), (5, (5, 3, 2))])
@@ -211,15 +211,15 @@ def observer_hello(incarnation, **changes):
 
 def test_an_observer_is_added_once_it_has_chosen_the_cluster():
     """No operator is needed, and it is not marked for promotion."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(4), observer_hello(44, cluster_id=b""))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(4), observer_hello(44, cluster_id=b""))
+    manager.upkeep()
     assert raft.proposed == []
 
-    keeping.introduced(NodeId(4), observer_hello(44))
-    keeping.upkeep()
+    manager.introduced(NodeId(4), observer_hello(44))
+    manager.upkeep()
     (raft.membership,) = raft.proposed
-    keeping.upkeep()
+    manager.upkeep()
 
     assert len(raft.proposed) == 1
     assert raft.membership.find(4).role is MemberRole.LEARNER
@@ -227,56 +227,56 @@ def test_an_observer_is_added_once_it_has_chosen_the_cluster():
 
 def test_a_removed_observer_is_not_added_again():
     """It still runs with --observer, but its directory is no longer empty."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(4), observer_hello(44, empty=False))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(4), observer_hello(44, empty=False))
+    manager.upkeep()
 
     assert raft.proposed == []
 
 
 def test_an_observer_does_not_inherit_the_vote_of_the_server_it_replaces():
     """Replacement would otherwise promote it."""
-    raft, keeping = keeper()
-    keeping.introduced(NodeId(3), observer_hello(99))
-    keeping.upkeep()
+    raft, manager = make_manager()
+    manager.introduced(NodeId(3), observer_hello(99))
+    manager.upkeep()
 
     assert raft.proposed[0].find(3).role is MemberRole.LEARNER
 
 
 def test_a_voter_is_demoted_unless_it_is_the_last():
     """It keeps its incarnation, and so its data."""
-    raft, keeping = keeper()
-    raft.membership = keeping.change("demote", 3)
+    raft, manager = make_manager()
+    raft.membership = manager.change("demote", 3)
     assert raft.membership.find(3) == replace(MEMBERS[2], role=MemberRole.LEARNER)
     with pytest.raises(MembershipError, match="already an observer"):
-        keeping.change("demote", 3)
+        manager.change("demote", 3)
 
-    raft.membership = keeping.change("demote", 2)
+    raft.membership = manager.change("demote", 2)
     with pytest.raises(MembershipError, match="last voter"):
-        keeping.change("demote", 1)
+        manager.change("demote", 1)
 
 
 def test_members_are_refused_before_the_hello_overflows():
     """Servers could no longer connect to each other."""
-    raft, keeping = keeper()
+    raft, manager = make_manager()
     for node in range(4, 200):
-        keeping.introduced(NodeId(node), observer_hello(node, peer="h" * 250 + ":1"))
-        keeping.upkeep()
+        manager.introduced(NodeId(node), observer_hello(node, peer="h" * 250 + ":1"))
+        manager.upkeep()
         raft.membership = raft.proposed[-1]
 
     assert 100 < len(raft.membership.members) < 199
     with pytest.raises(MembershipError, match="too many members"):
-        propose(keeping, keeping.change("add", 199))
+        propose(manager, manager.change("add", 199))
 
 
 @pytest.mark.parametrize(("level", "expected"), [(1, True), (2, False)])
 def test_addresses_are_withheld_only_at_feature_level_2(level, expected):
     """An older release could not decode the membership."""
-    raft, keeping = keeper(level)
-    keeping.introduced(NodeId(3), {**hello(13), "publish_client": False})
-    keeping.introduced(NodeId(4), observer_hello(44, publish_client=False))
+    raft, manager = make_manager(level)
+    manager.introduced(NodeId(3), {**hello(13), "publish_client": False})
+    manager.introduced(NodeId(4), observer_hello(44, publish_client=False))
     for _ in range(3):
-        keeping.upkeep()
+        manager.upkeep()
         raft.membership = raft.proposed[-1]
 
     assert len(raft.proposed) == 2

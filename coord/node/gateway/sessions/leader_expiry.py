@@ -19,7 +19,7 @@ from coord.session.expiry import EXPIRIES_AT_ONCE, ExpiryPolicy
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.context import Context
     from coord.store.apply.applied import Applied
 
@@ -41,7 +41,7 @@ class LeaderExpiry:
     def __init__(
         self,
         context: Context,
-        spaces: SpaceBook,
+        spaces: SpaceTracker,
         acknowledge_local: Callable[[int, list[int], bool], None],
     ) -> None:
         self._acknowledge_local = acknowledge_local

@@ -18,7 +18,7 @@ from coord.session.heartbeats import HeartbeatBatch
 if TYPE_CHECKING:
     from collections.abc import Hashable
 
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
     from coord.store.apply.applied import Applied
@@ -34,7 +34,7 @@ class _Ping(NamedTuple):
 class Liveness:
     """Session heartbeats of this server's clients. ``expiry`` is the leader's end of them."""
 
-    def __init__(self, context: Context, spaces: SpaceBook) -> None:
+    def __init__(self, context: Context, spaces: SpaceTracker) -> None:
         self._driver = context.driver
         self._clock = clock = context.clock
         self._scheduler = context.scheduler

@@ -25,7 +25,7 @@ from coord.model.limits import (
 from coord.node.gateway.base.connection import Pause
 
 if TYPE_CHECKING:
-    from coord.node.core.space_tracker import SpaceBook
+    from coord.node.core.space_tracker import SpaceTracker
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.writes.encoding import Command
 
@@ -49,7 +49,7 @@ class Window:
     Invariant: every queued connection has ``Pause.WINDOW``, and its first request is a write.
     """
 
-    def __init__(self, spaces: SpaceBook) -> None:
+    def __init__(self, spaces: SpaceTracker) -> None:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
