@@ -16,7 +16,7 @@ from typing import Final
 
 from coord.cli.common import output
 from tests.corruption import campaign
-from tests.corruption.places import place
+from tests.corruption.scratch import scratch_directory
 from tests.corruption.trial import Outcome
 
 TRIALS: Final = 1_060
@@ -41,7 +41,7 @@ def main() -> int:
             sys.stderr.write(f"\r{done} of {chosen.trials} trials")
             sys.stderr.flush()
 
-    with place() as directory:
+    with scratch_directory() as directory:
         tally = campaign.run(
             directory, chosen.trials, chosen.seed, progress, workers=chosen.workers
         )

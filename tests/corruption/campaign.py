@@ -66,10 +66,10 @@ def drawn_off(seed: int) -> Damage:
 
 
 class _Crew:
-    """Runs trials, ``workers`` at a time, each in a directory of its own below ``place``."""
+    """Runs trials, ``workers`` at a time, each in a directory of its own below ``work_dir``."""
 
-    def __init__(self, specimen: Specimen, place: Path, workers: int, worker: str) -> None:
-        self._all = [Trials(specimen, place / f"trial-{n}", worker) for n in range(workers)]
+    def __init__(self, specimen: Specimen, work_dir: Path, workers: int, worker: str) -> None:
+        self._all = [Trials(specimen, work_dir / f"trial-{n}", worker) for n in range(workers)]
         self._idle: SimpleQueue[Trials] = SimpleQueue()
         for trials in self._all:
             self._idle.put(trials)
@@ -89,7 +89,7 @@ class _Crew:
 
 
 def run(
-    place: Path,
+    work_dir: Path,
     trials: int,
     seed: int,
     on_trial: Callable[[Outcome], Any] = lambda _: None,
@@ -97,12 +97,12 @@ def run(
     worker: str = WORKER,
     workers: int = 2,
 ) -> Tally:
-    """Run that many trials below ``place``, which is a fresh directory, on a file system in memory
-    if there is one: what is damaged here is not what a sync protects. The same ones, in the same
-    order, whatever ``workers`` is."""
-    specimen = make_specimen(place / "specimen")
+    """Run that many trials below ``work_dir``, which is a fresh directory, on a file system in
+    memory if there is one: what is damaged here is not what a sync protects. The same ones, in the
+    same order, whatever ``workers`` is."""
+    specimen = make_specimen(work_dir / "specimen")
     damages = drawn(seed, [*specimen.files(), *list(specimen.older) * 2])
-    crew = _Crew(specimen, place, workers, worker)
+    crew = _Crew(specimen, work_dir, workers, worker)
     tally = Tally()
     with closing(crew), ThreadPoolExecutor(workers) as lanes:
         while tally.trials < trials:

@@ -189,15 +189,17 @@ class Specimen:
     def _snapshots(self) -> list[Path]:
         return sorted((self.directory / SNAPSHOTS).glob("*.snapshot"))
 
-    def copy(self, place: Path) -> int:
-        """A sound directory of its own at ``place``, whose process was killed: what the log wrote
-        last lies in its redo file alone. Returns where the newest commit begins there."""
-        shutil.rmtree(place, ignore_errors=True)
-        shutil.copytree(self.directory, place)
-        env = open_log(place / LOG, map_bytes=OPTIONS.map_bytes, half_bytes=OPTIONS.redo_half_bytes)
+    def copy(self, work_dir: Path) -> int:
+        """A sound directory of its own at ``work_dir``, whose process was killed: what the log
+        wrote last lies in its redo file alone. Returns where the newest commit begins there."""
+        shutil.rmtree(work_dir, ignore_errors=True)
+        shutil.copytree(self.directory, work_dir)
+        env = open_log(
+            work_dir / LOG, map_bytes=OPTIONS.map_bytes, half_bytes=OPTIONS.redo_half_bytes
+        )
         log = RaftLog(env)
         generation = log.shutdown_marker.generation
-        found = DirectoryTrees(place, OPTIONS.map_bytes).identity(generation)
+        found = DirectoryTrees(work_dir, OPTIONS.map_bytes).identity(generation)
         assert found is not None
         log.write_shutdown_marker(
             CleanShutdownMarker(False, BOOT, found.device, found.inode, generation)
@@ -206,10 +208,10 @@ class Specimen:
         assert env.file is not None
         newest_at = env.file.position
         append(log, LAST)
-        shutil.copytree(place / LOG, place / _KILLED)
+        shutil.copytree(work_dir / LOG, work_dir / _KILLED)
         env.close()
-        shutil.rmtree(place / LOG)
-        (place / _KILLED).rename(place / LOG)
+        shutil.rmtree(work_dir / LOG)
+        (work_dir / _KILLED).rename(work_dir / LOG)
         return newest_at
 
 

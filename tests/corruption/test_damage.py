@@ -9,7 +9,7 @@ import pytest
 from coord.store.engine.lmdb_kv import DATA_FILE
 from tests.corruption import campaign
 from tests.corruption.damage import KINDS, Damage
-from tests.corruption.places import place
+from tests.corruption.scratch import scratch_directory
 from tests.corruption.specimen import make_specimen
 from tests.corruption.trial import ENDING_WORKER, UNCHECKED_WORKER, WORKER, Outcome, Trials
 
@@ -24,7 +24,7 @@ SEED = 1
 def test_damage_is_met_as_promised() -> None:
     """Every file and every kind, node down and up. No answer is wrong, no node goes on with
     a damaged log, every refusal names what is damaged."""
-    with place() as directory:
+    with scratch_directory() as directory:
         tally = campaign.run(directory, TRIALS, SEED)
     assert [(str(o.damage), o.mode, o.path, o.problem) for o in tally.problems] == []
     ends = {(mode, path.split()[-1]) for mode, _, path, _ in tally.rows()}
@@ -44,13 +44,13 @@ def test_without_checks_the_trials_find_wrong_answers() -> None:
         if outcome.problem.startswith("wrong"):
             raise _Wrong
 
-    with place() as directory, pytest.raises(_Wrong):
+    with scratch_directory() as directory, pytest.raises(_Wrong):
         campaign.run(directory, 48, SEED, judge, worker=UNCHECKED_WORKER)
 
 
 def off_trials(worker: str) -> list[Outcome]:
     """What becomes of nodes that lost power, and a commit in front of the newest."""
-    with place() as directory:
+    with scratch_directory() as directory:
         trials = Trials(make_specimen(directory / "specimen"), directory / "trial", worker)
         with closing(trials):
             found = [trials.run(campaign.drawn_off(seed), "off") for seed in range(OFF)]
@@ -74,7 +74,7 @@ def test_a_log_that_ends_at_the_damage_is_noticed() -> None:
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_damage_is_decided_by_its_seed(kind: str) -> None:
     """The same seed does the same, so that a trial can be looked into again."""
-    with place() as directory:
+    with scratch_directory() as directory:
         specimen = make_specimen(directory / "specimen")
         name = f"log/{DATA_FILE}"
         found = set()

@@ -109,11 +109,11 @@ class Outcome:
 
 
 class Trials:
-    """Runs trials one after the other in ``place``."""
+    """Runs trials one after the other in ``work_dir``."""
 
-    def __init__(self, specimen: Specimen, place: Path, worker: str = WORKER) -> None:
+    def __init__(self, specimen: Specimen, work_dir: Path, worker: str = WORKER) -> None:
         self._specimen = specimen
-        self._place = place
+        self._work_dir = work_dir
         self._member = Worker(worker)
         self._scrubber = Worker()
 
@@ -125,15 +125,15 @@ class Trials:
     def run(self, damage: Damage, mode: str) -> Outcome | None:
         """``mode``: "down", damaged while the node is down; "off", likewise, in front of the newest
         commit of the redo file, and the power was lost; or "up". None: nothing changed."""
-        newest_at = self._specimen.copy(self._place)
+        newest_at = self._specimen.copy(self._work_dir)
         if mode == "off":
-            (self._place / LOG / FLOOR_FILE).unlink()
+            (self._work_dir / LOG / FLOOR_FILE).unlink()
         outcome = Outcome(damage, mode)
         last = LAST
         if mode == "up" and "ok" not in self._open(outcome, last):
             return outcome
         older = self._specimen.older.get(damage.file, ())
-        if not damage.strike(self._place, older, newest_at if mode == "off" else None):
+        if not damage.strike(self._work_dir, older, newest_at if mode == "off" else None):
             self._member.end()
             return None
         if mode == "up":
@@ -169,7 +169,7 @@ class Trials:
 
     def _finish(self, outcome: Outcome, last: int) -> None:
         closed = self._member.ask(do="close", clean=True)
-        opened = self._member.ask(do="open", dir=str(self._place), last=last)
+        opened = self._member.ask(do="open", dir=str(self._work_dir), last=last)
         if "damage" in opened:
             self._note(outcome, "refused", opened["damage"])
         elif "ok" not in closed or "ok" not in opened:
@@ -177,7 +177,7 @@ class Trials:
         self._member.end()
 
     def _open(self, outcome: Outcome, last: int) -> dict[str, Any]:
-        found = self._member.ask(do="open", dir=str(self._place), last=last)
+        found = self._member.ask(do="open", dir=str(self._work_dir), last=last)
         self._judge(outcome, found, "refused")
         return found
 
@@ -186,8 +186,8 @@ class Trials:
         return self._judge(outcome, found, "stopped")
 
     def _is_scrubbed(self, outcome: Outcome) -> bool:
-        generation = next(self._place.glob("tree-*")).name.removeprefix("tree-")
-        found = self._scrubber.ask(do="scrub", dir=str(self._place), generation=generation)
+        generation = next(self._work_dir.glob("tree-*")).name.removeprefix("tree-")
+        found = self._scrubber.ask(do="scrub", dir=str(self._work_dir), generation=generation)
         if "died" in found:
             found = {"damage": f"the check was ended by signal {found['died']}"}
         return self._judge(outcome, found, "scrub")
@@ -229,6 +229,6 @@ class Trials:
         outcome.path.append(name)
         outcome.said.append(said)
         if name != "refused":
-            CorruptionMarker(self._place).note(said)
+            CorruptionMarker(self._work_dir).note(said)
         elif not any(named in said for named in _NAMED):
             outcome.problem = f"the refusal names no file: {said}"

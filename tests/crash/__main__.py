@@ -54,15 +54,15 @@ def main() -> int:
     options = parser.parse_args()
     started = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="coord-crash-", dir=fast_directory()) as made:
-        place = options.keep or Path(made)
-        place.mkdir(exist_ok=True)
-        why_not = AnotherBoot(place).why_not()
+        work_dir = options.keep or Path(made)
+        work_dir.mkdir(exist_ok=True)
+        why_not = AnotherBoot(work_dir).why_not()
         if why_not:
             parser.error(f"the boot id cannot be changed here: {why_not}")
         if options.controls:
-            missed = catch_controls(place, options.seed, sys.stdout.write)
+            missed = catch_controls(work_dir, options.seed, sys.stdout.write)
             return 1 if missed else 0
-        campaign = Campaign(place, options.seed, options.jobs, Progress(sys.stderr))
+        campaign = Campaign(work_dir, options.seed, options.jobs, Progress(sys.stderr))
         findings = campaign.run(
             options.workload or [*WORKLOADS, *LIVES], options.images, options.serve, options.only
         )

@@ -47,15 +47,15 @@ class Progress:
 
 
 class Campaign:
-    """Works in ``place``, which must lie on one file system; ``jobs`` workloads at a time."""
+    """Works in ``work_dir``, which must lie on one file system; ``jobs`` workloads at a time."""
 
-    def __init__(self, place: Path, seed: int, jobs: int, progress: Progress) -> None:
-        self._place = place
+    def __init__(self, work_dir: Path, seed: int, jobs: int, progress: Progress) -> None:
+        self._work_dir = work_dir
         self._seed = seed
         self._jobs = jobs
         self._progress = progress
-        self._boot = AnotherBoot(place)
-        self._library = build(place)
+        self._boot = AnotherBoot(work_dir)
+        self._library = build(work_dir)
 
     def run(self, names: list[str], images: int, serve: int, only: int = 0) -> Findings:
         """``images`` opened by workers, ``serve`` by servers, spread over the named workloads."""
@@ -75,35 +75,37 @@ class Campaign:
         return found
 
     def _store(self, name: str, images: int, only: int) -> Findings:
-        place = self._place / name
-        record(name, place, self._library)
-        replay = Replay(name, place, self._boot, images, self._seed)
+        work_dir = self._work_dir / name
+        record(name, work_dir, self._library)
+        replay = Replay(name, work_dir, self._boot, images, self._seed)
         findings = replay.run(self._progress.step, only)
-        self._leave(place, findings)
+        self._leave(work_dir, findings)
         return findings
 
     def _server(self, name: str, images: int) -> Findings:
-        place = self._place / name
-        recording, server = record_serving(name, place, self._library)
+        work_dir = self._work_dir / name
+        recording, server = record_serving(name, work_dir, self._library)
         found = Findings()
         for one in serve_images(name, recording, server, self._boot, images, self._seed):
             found.add(one)
             self._progress.step()
-        self._leave(place, found)
+        self._leave(work_dir, found)
         return found
 
     @staticmethod
-    def _leave(place: Path, findings: Findings) -> None:
+    def _leave(work_dir: Path, findings: Findings) -> None:
         """Where something was found, the last image stays for whoever works with ``--keep``."""
         if not findings.problems:
-            shutil.rmtree(place)
+            shutil.rmtree(work_dir)
 
 
-def catch_control(name: str, place: Path, library: Path, boot: AnotherBoot, seed: int) -> list[str]:
+def catch_control(
+    name: str, work_dir: Path, library: Path, boot: AnotherBoot, seed: int
+) -> list[str]:
     """What the suite finds with this broken; empty: it is blind to it."""
     control = CONTROLS[name]
     recorded, opened = (name, "") if control.is_recorded else ("", name)
-    where = place / name
+    where = work_dir / name
     record(control.workload, where, library, recorded)
     replay = Replay(
         control.workload, where, boot, CONTROL_IMAGES, seed, broken=opened, findings_max=1
@@ -113,12 +115,12 @@ def catch_control(name: str, place: Path, library: Path, boot: AnotherBoot, seed
     return findings.problems
 
 
-def catch_controls(place: Path, seed: int, say: Callable[[str], object]) -> list[str]:
+def catch_controls(work_dir: Path, seed: int, say: Callable[[str], object]) -> list[str]:
     """Try all of them; the names of those that were not caught."""
-    boot, library = AnotherBoot(place), build(place)
+    boot, library = AnotherBoot(work_dir), build(work_dir)
     missed = []
     for name in CONTROLS:
-        problems = catch_control(name, place, library, boot, seed)
+        problems = catch_control(name, work_dir, library, boot, seed)
         say(f"{name}: {problems[0] if problems else 'NOT CAUGHT'}\n")
         if not problems:
             missed.append(name)

@@ -232,12 +232,12 @@ def materialise(image: Image, root: Path, vault: Path) -> None:
     """Put an image below ``root``, which is empty: each file under its own inode, so that whoever
     remembers a file by its inode finds it again."""
     for path, file in sorted(image.names.items()):
-        place = root / path
+        target = root / path
         if file is None:
-            place.mkdir()
+            target.mkdir()
             continue
-        os.link(vault / str(file.inode), place)
-        fd = os.open(place, os.O_RDWR)
+        os.link(vault / str(file.inode), target)
+        fd = os.open(target, os.O_RDWR)
         try:
             os.ftruncate(fd, 0)
             os.ftruncate(fd, image.sizes[file.inode])

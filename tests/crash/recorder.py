@@ -52,11 +52,11 @@ class Record(NamedTuple):
 class Recording:
     """The directories of one recording: ``root`` is watched, ``vault`` keeps every inode alive."""
 
-    def __init__(self, place: Path) -> None:
-        self.place = place
-        self.root = place / "disk"
-        self.vault = place / "vault"
-        self.trace = place / "trace"
+    def __init__(self, work_dir: Path) -> None:
+        self.work_dir = work_dir
+        self.root = work_dir / "disk"
+        self.vault = work_dir / "vault"
+        self.trace = work_dir / "trace"
         self.root.mkdir(parents=True, exist_ok=True)
         self.vault.mkdir(exist_ok=True)
 

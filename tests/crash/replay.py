@@ -51,11 +51,11 @@ def environment(extra: dict[str, str] | None = None) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": path, **(extra or {})}
 
 
-def record(name: str, place: Path, library: Path, broken: str = "") -> Recording:
+def record(name: str, work_dir: Path, library: Path, broken: str = "") -> Recording:
     """Live a workload under the recorder. Raises CalledProcessError."""
-    shutil.rmtree(place, ignore_errors=True)
-    recording = Recording(place)
-    command = [sys.executable, "-m", "tests.crash.workloads", name, str(place), broken]
+    shutil.rmtree(work_dir, ignore_errors=True)
+    recording = Recording(work_dir)
+    command = [sys.executable, "-m", "tests.crash.workloads", name, str(work_dir), broken]
     extra = recording.environment(library)
     subprocess.run(command, check=True, env=environment(extra), cwd=ROOT)
     return recording
@@ -67,7 +67,7 @@ class Replay:
     def __init__(
         self,
         name: str,
-        place: Path,
+        work_dir: Path,
         boot: AnotherBoot,
         images: int,
         seed: int,
@@ -78,14 +78,14 @@ class Replay:
         self._name = name
         self._again = f"--workload {name} --images {images} --seed {seed} --only"
         self._command = [
-            sys.executable, "-m", "tests.crash.worker", str(place),
+            sys.executable, "-m", "tests.crash.worker", str(work_dir),
             "--images", str(images), "--seed", str(seed),
         ]  # fmt: skip
         if broken:
             self._command += ["--break", broken]
         self._boot = boot
         self._findings_max = findings_max
-        self._log = place / "worker.log"
+        self._log = work_dir / "worker.log"
         self.findings = Findings()
 
     def run(self, on_image: Callable[[], None], only: int = 0) -> Findings:

@@ -48,7 +48,7 @@ class Server(ServedNode):
 
     def __init__(self, recording: Recording) -> None:
         super().__init__(1, recording.root / "data")
-        self.log_file = recording.place / "serve.log"  # outside the recorded directory
+        self.log_file = recording.work_dir / "serve.log"  # outside the recorded directory
         self.boot: AnotherBoot | None = None
 
     def command(self, initial: str, *more: str) -> list[str]:
@@ -204,10 +204,10 @@ async def _expire(life: Life, client: Client, path: str) -> None:
 LIVES: Final = {"serve_writes": writes, "serve_restarts": restarts, "serve_sessions": sessions}
 
 
-def record_serving(name: str, place: Path, library: Path) -> tuple[Recording, Server]:
+def record_serving(name: str, work_dir: Path, library: Path) -> tuple[Recording, Server]:
     """Record a server's life. The data holds its addresses, so images need the same server."""
-    shutil.rmtree(place, ignore_errors=True)
-    recording = Recording(place)
+    shutil.rmtree(work_dir, ignore_errors=True)
+    recording = Recording(work_dir)
     life = Life(recording, library)
     try:
         asyncio.run(LIVES[name](life))
@@ -240,7 +240,7 @@ def serve_images(
                 continue  # a later step makes up for it
             owed = max(0, owed - 1)  # torn images come on top
             seen.add(image.print)
-            root = recording.place / "image"
+            root = recording.work_dir / "image"
             shutil.rmtree(root, ignore_errors=True)
             root.mkdir()
             materialise(image, root, recording.vault)

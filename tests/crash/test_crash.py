@@ -45,22 +45,22 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def place() -> Iterator[Path]:
+def work_dir() -> Iterator[Path]:
     """A directory on a fast file system."""
     with tempfile.TemporaryDirectory(prefix="coord-crash-", dir=fast_directory()) as made:
         yield Path(made)
 
 
 @pytest.fixture(scope="module")
-def library(place: Path) -> Path:
+def library(work_dir: Path) -> Path:
     """The recorder."""
-    return build(place)
+    return build(work_dir)
 
 
 @pytest.fixture(scope="module")
-def boot(place: Path) -> AnotherBoot:
+def boot(work_dir: Path) -> AnotherBoot:
     """Another boot of the machine."""
-    made = AnotherBoot(place)
+    made = AnotherBoot(work_dir)
     reason = made.why_not()
     if reason:
         assert os.environ.get("COORD_REQUIRE") != "all", f"the boot id cannot be changed: {reason}"
@@ -70,12 +70,12 @@ def boot(place: Path) -> AnotherBoot:
 
 @pytest.mark.parametrize("name", THEMES)
 def test_nothing_acknowledged_is_lost(
-    name: str, place: Path, library: Path, boot: AnotherBoot
+    name: str, work_dir: Path, library: Path, boot: AnotherBoot
 ) -> None:
     """Whatever the disk holds after the crash, the store opens on it and holds what it promised."""
-    record(name, place / name, library)
+    record(name, work_dir / name, library)
 
-    findings = Replay(name, place / name, boot, IMAGES, SEED).run(lambda: None)
+    findings = Replay(name, work_dir / name, boot, IMAGES, SEED).run(lambda: None)
 
     assert findings.problems == []
     assert len(findings.prints) >= IMAGES // 2
@@ -83,19 +83,19 @@ def test_nothing_acknowledged_is_lost(
 
 @pytest.mark.parametrize("name", CONTROLS)
 def test_a_broken_store_is_noticed(
-    name: str, place: Path, library: Path, boot: AnotherBoot
+    name: str, work_dir: Path, library: Path, boot: AnotherBoot
 ) -> None:
     """Without one of its safeguards the store loses something, and the judge says so."""
-    problems = catch_control(name, place, library, boot, SEED)
+    problems = catch_control(name, work_dir, library, boot, SEED)
 
     assert problems
     assert all(": crash/" in problem for problem in problems)
 
 
-def test_a_server_keeps_its_word(place: Path, library: Path, boot: AnotherBoot) -> None:
+def test_a_server_keeps_its_word(work_dir: Path, library: Path, boot: AnotherBoot) -> None:
     """Started on what a crash left, it serves all that clients had been told."""
     name = "serve_restarts"
-    recording, server = record_serving(name, place / name, library)
+    recording, server = record_serving(name, work_dir / name, library)
 
     found = list(serve_images(name, recording, server, boot, SERVED, SEED))
 

@@ -1,8 +1,8 @@
 """A child that opens one crash image after the other, because one of them may kill it.
 
-    python -m tests.crash.worker PLACE [--images N] [--seed S] [--from K] [--last K] [--break NAME]
+    python -m tests.crash.worker DIR [--images N] [--seed S] [--from K] [--last K] [--break NAME]
 
-``PLACE`` holds one recording. The images are a function of recording and seed; the child says on
+``DIR`` holds one recording. The images are a function of recording and seed; the child says on
 standard output which it is about to open and what came of it, so that its successor goes on behind
 the one that killed it.
 """
@@ -68,13 +68,13 @@ def cases(recording: Recording, oracle: Oracle, wanted: int, seed: int) -> Itera
                 yield Case(len(seen), image, promise, boot_id)
 
 
-def open_images(place: Path, wanted: int, seed: int, numbers: range) -> Iterator[dict[str, Any]]:
+def open_images(work_dir: Path, wanted: int, seed: int, numbers: range) -> Iterator[dict[str, Any]]:
     """Open the cases with these numbers; yields what is said before and after each."""
-    recording = Recording(place)
+    recording = Recording(work_dir)
     marks = [record.mark for record in recording.records() if record.what == MARKED]
     oracle = Oracle.of(marks)
     # On the file system of the recording: its inodes are what the node remembers.
-    root = place / "image"
+    root = work_dir / "image"
     for case in cases(recording, oracle, wanted, seed):
         if case.number not in numbers:
             continue
@@ -92,7 +92,7 @@ def open_images(place: Path, wanted: int, seed: int, numbers: range) -> Iterator
 def main() -> None:
     """Open them all."""
     parser = argparse.ArgumentParser(prog="python -m tests.crash.worker")
-    parser.add_argument("place", type=Path)
+    parser.add_argument("work_dir", type=Path)
     parser.add_argument("--images", type=int, default=200)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--from", dest="first", type=int, default=1)
@@ -103,7 +103,7 @@ def main() -> None:
         if options.broken:
             stack.enter_context(CONTROLS[options.broken].planted())
         numbers = range(options.first, options.last + 1)
-        for line in open_images(options.place, options.images, options.seed, numbers):
+        for line in open_images(options.work_dir, options.images, options.seed, numbers):
             sys.stdout.write(json.dumps(line) + "\n")
             sys.stdout.flush()
 

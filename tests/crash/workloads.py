@@ -19,8 +19,8 @@ __all__ = ["WORKLOADS", "log_lives", "restart_lives", "snapshot_lives", "tree_li
 def main() -> None:
     """``python -m tests.crash.workloads NAME PLACE [CONTROL]``: live it, in a process that is
     recorded, with something broken if told."""
-    name, place, control = sys.argv[1], Path(sys.argv[2]), "".join(sys.argv[3:])
-    recording = Recording(place)
+    name, work_dir, control = sys.argv[1], Path(sys.argv[2]), "".join(sys.argv[3:])
+    recording = Recording(work_dir)
     marks = Marks(recording.trace)
     member = Recorded(recording.root, marks)
     with CONTROLS[control].planted() if control else nullcontext():

@@ -6,7 +6,7 @@ from contextlib import closing
 from typing import Final
 
 from tests.corruption.campaign import drawn_off
-from tests.corruption.places import place
+from tests.corruption.scratch import scratch_directory
 from tests.corruption.specimen import make_specimen
 from tests.corruption.trial import ENDING_WORKER, Trials
 from tests.mutants import raft_mutants
@@ -30,7 +30,7 @@ def _on_a_bare_core(name: str) -> str:
 
 def _on_damaged_files() -> str:
     """The worker of these trials plants the bug itself: it is a process of its own."""
-    with place() as directory:
+    with scratch_directory() as directory:
         trials = Trials(make_specimen(directory / "specimen"), directory / "trial", ENDING_WORKER)
         with closing(trials):
             for seed in range(TRIALS):

@@ -11,7 +11,7 @@ from typing import Any, Final
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant
 
-PLACE: Final = Path(__file__).with_name("detection.json")
+LEDGER_FILE: Final = Path(__file__).with_name("detection.json")
 
 NOT_HERE: Final = {
     25: "there are no leases: every linearizable read asks a majority",
@@ -61,9 +61,9 @@ class Record:
 
 def load() -> dict[str, Record]:
     """All records by name; nothing before the first hunt."""
-    if not PLACE.exists():
+    if not LEDGER_FILE.exists():
         return {}
-    rows = json.loads(PLACE.read_text())
+    rows = json.loads(LEDGER_FILE.read_text())
     return {row["name"]: Record(**{**row, "by": tuple(row["by"])}) for row in rows}
 
 
@@ -72,7 +72,7 @@ def save(records: Iterable[Record]) -> None:
     by_name = {record.name: record for record in records}
     rows = [asdict(by_name[mutant.name]) for mutant in MUTANTS if mutant.name in by_name]
     lines = ",\n".join(json.dumps(row) for row in rows)
-    PLACE.write_text(f"[\n{lines}\n]\n")
+    LEDGER_FILE.write_text(f"[\n{lines}\n]\n")
 
 
 def table() -> str:

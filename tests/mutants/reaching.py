@@ -15,11 +15,11 @@ from tests.mutants.planting import source_of
 from tests.sim.plan import Plan
 from tests.sim.run import run_plan
 
-Place = tuple[str, int]
+Location = tuple[str, int]
 """(file, line)."""
 
 
-def places_of(edit: Edit) -> set[Place]:
+def locations_of(edit: Edit) -> set[Location]:
     """The lines that an edit changes; of an insertion, the line before it."""
     path, source = source_of(edit.module)
     at = source.index(edit.old)
@@ -27,7 +27,7 @@ def places_of(edit: Edit) -> set[Place]:
     before = source.rfind("\n", 0, at) + 1
     margin = source[before:at]
     old, new = (margin + edit.old).splitlines(), (margin + edit.new).splitlines()
-    found: set[Place] = set()
+    found: set[Location] = set()
     matcher = SequenceMatcher(None, old, new, autojunk=False)
     for kind, start, stop, _, _ in matcher.get_opcodes():
         if kind == "insert":
@@ -39,11 +39,11 @@ def places_of(edit: Edit) -> set[Place]:
 
 def reached(mutants: Iterable[Mutant], plan: Plan) -> set[str]:
     """Names of the mutants whose line runs in ``plan``; none of them if the run fails."""
-    wanted: dict[Place, set[str]] = {}
+    wanted: dict[Location, set[str]] = {}
     for mutant in mutants:
         for edit in mutant.edits:
-            for place in places_of(edit):
-                wanted.setdefault(place, set()).add(mutant.name)
+            for location in locations_of(edit):
+                wanted.setdefault(location, set()).add(mutant.name)
     found: set[str] = set()
     lines = {path: {line for other, line in wanted if other == path} for path, _ in wanted}
     interesting: dict[CodeType, bool] = {}

@@ -17,7 +17,7 @@ from tests.mutants import hunting, ledger, raft_mutants
 from tests.mutants.catalogue import BY_NAME, MUTANTS
 from tests.mutants.focus import FOCUSES, draw_in
 from tests.mutants.mutant import Edit, Mutant, one
-from tests.mutants.reaching import places_of, reached
+from tests.mutants.reaching import locations_of, reached
 
 pytestmark = pytest.mark.uncompiled  # bugs are planted in functions' sources
 
@@ -162,9 +162,9 @@ def test_the_lines_run_where_nothing_fails() -> None:
 def test_the_lines_of_a_change_are_known() -> None:
     """What differs counts, not what surrounds it; an insertion stands for the line before it."""
     module = "coord.store.tables.sessions"
-    path, line = next(iter(places_of(Edit(module, "return self.info.address", "return 1"))))
+    path, line = next(iter(locations_of(Edit(module, "return self.info.address", "return 1"))))
     source = Path(path).read_text().splitlines()
-    inserted = places_of(
+    inserted = locations_of(
         Edit(
             module,
             "        self.put(row)\n        self.count += 1\n",

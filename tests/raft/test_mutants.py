@@ -56,7 +56,7 @@ def test_planting_is_undone() -> None:
 
 
 @pytest.mark.uncompiled
-def test_a_change_must_match_exactly_one_place() -> None:
+def test_a_change_must_match_exactly_once() -> None:
     """A mutant whose line moved or was duplicated is an error, not a silent pass."""
     assert patched("a = 1\n", "1", "2") == "a = 2\n"
     with pytest.raises(ValueError, match="2 times"):

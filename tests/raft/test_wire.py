@@ -71,7 +71,7 @@ BY_FIELD: dict[str, st.SearchStrategy[Any]] = {
 }
 
 
-def in_place(message: Message) -> Message:
+def consistent(message: Message) -> Message:
     """Let entries follow their predecessor."""
     if isinstance(message, m.AppendEntries) and message.entries is not None:
         make_slice = message.entries
@@ -87,7 +87,7 @@ def in_place(message: Message) -> Message:
 def message_of(cls: type[Message]) -> st.SearchStrategy[Message]:
     """Any message of a class."""
     every = {f.name: BY_FIELD.get(f.name, numbers) for f in fields(cls)}
-    return st.builds(cls, **every).map(in_place)
+    return st.builds(cls, **every).map(consistent)
 
 
 messages = st.one_of([message_of(cls) for cls in MESSAGE_TYPES.values()])

@@ -141,9 +141,9 @@ def _excerpt(text: str, start: int, end: int) -> list[str]:
         return len(text[:chars].casefold())
 
     if folded_length(len(text)) > len(text):  # For example, "ß" folds to "ss".
-        places = range(len(text) + 1)
-        start = bisect_right(places, start, key=folded_length) - 1
-        end = bisect_left(places, end, key=folded_length)
+        offsets = range(len(text) + 1)
+        start = bisect_right(offsets, start, key=folded_length) - 1
+        end = bisect_left(offsets, end, key=folded_length)
     before, after = text[:start], text[end:]
     if len(before) > CONTEXT_CHARS:
         before = "…" + before[-CONTEXT_CHARS:]

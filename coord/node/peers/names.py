@@ -12,9 +12,9 @@ from functools import partial
 from typing import Any
 
 
-def _address_of(place: tuple[Any, ...]) -> str:
+def _address_of(sockaddr: tuple[Any, ...]) -> str:
     """With the interface, where it is a link's own."""
-    return socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
+    return socket.getnameinfo(sockaddr, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
 
 
 class PeerNames:

@@ -104,9 +104,9 @@ class Roster:
         known = self.targets().get(peer, "")
         if peer in self._overrides:
             return (known,)
-        places = (known, self.shown.get(peer, ""), self._configured.get(peer, ""))
+        addresses = (known, self.shown.get(peer, ""), self._configured.get(peer, ""))
         # reconfig may list a server at a wildcard address, which would reach this host.
-        return tuple(dict.fromkeys(it for it in places if it and not is_everywhere(it)))
+        return tuple(dict.fromkeys(it for it in addresses if it and not is_everywhere(it)))
 
     def adopt_membership(self, own: Hello, hello: Hello) -> bool:
         """Take over the membership of ``hello`` if it is newer; True if the view has changed."""

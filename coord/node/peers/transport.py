@@ -305,27 +305,27 @@ class PeerTransport:
         and its name resolved anew each time: both may have changed. ``turn``: of several places
         where it may be, and of several addresses of each, all have theirs."""
         link, host = PeerLink(self, peer), ""
-        places = self._roster.addresses(peer)
-        if not places:
+        addresses = self._roster.addresses(peer)
+        if not addresses:
             dialler.last_error = "its peer address is not known yet"
             dialler.is_down = True
             return False
-        place = places[turn % len(places)]
+        address = addresses[turn % len(addresses)]
         try:
-            host, port = split_address(place)
+            host, port = split_address(address)
             found = await self._names.addresses(host, port, DIAL_TIMEOUT_S)
             async with asyncio.timeout(DIAL_TIMEOUT_S):
-                await self._connect(link, found[turn // len(places) % len(found)], port)
+                await self._connect(link, found[turn // len(addresses) % len(found)], port)
         except HandshakeError as error:
             self._tls_failures.add(host, error)
-            dialler.last_address, dialler.last_error = place, str(error)
+            dialler.last_address, dialler.last_error = address, str(error)
             dialler.is_down = False
             return False
         except (OSError, ValueError, KeyError) as error:
-            dialler.last_address, dialler.last_error = place, _dial_error(error)
+            dialler.last_address, dialler.last_error = address, _dial_error(error)
             dialler.is_down = True
             return False
-        dialler.last_address, dialler.is_down = place, False
+        dialler.last_address, dialler.is_down = address, False
         await link.closed
         if link.tls_error is not None:
             dialler.last_error = str(link.tls_error)

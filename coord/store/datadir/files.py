@@ -85,7 +85,7 @@ class DirectoryTrees:
     def identity(self, generation: int) -> FileIdentity | None:
         """Device and inode of the data file."""
         try:
-            found = (self._place(generation) / DATA_FILE).stat()
+            found = (self._tree_directory(generation) / DATA_FILE).stat()
         except FileNotFoundError:
             return None
         return FileIdentity(found.st_dev, found.st_ino)
@@ -96,16 +96,18 @@ class DirectoryTrees:
 
     def open(self, generation: int) -> Environment:
         """Open it without a sync per commit."""
-        return open_environment(self._place(generation), sync=False, map_bytes=self._map_bytes)
+        return open_environment(
+            self._tree_directory(generation), sync=False, map_bytes=self._map_bytes
+        )
 
     def make_empty(self, generation: int) -> None:
         """Make an environment without tables."""
-        create_environment(self._place(generation), map_bytes=self._map_bytes)
+        create_environment(self._tree_directory(generation), map_bytes=self._map_bytes)
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:
         """Copy a snapshot's image; it gets its name once it is whole and durable."""
-        place = self._place(generation)
-        fresh = place.with_name(place.name + ".new")
+        path = self._tree_directory(generation)
+        fresh = path.with_name(path.name + ".new")
         try:
             shutil.rmtree(fresh, ignore_errors=True)
             fresh.mkdir(modes.SUBDIRECTORY)
@@ -117,10 +119,10 @@ class DirectoryTrees:
                     source.close()
                 sync_all(file.fileno())
             sync_directory(fresh)
-            fresh.rename(place)
+            fresh.rename(path)
             sync_directory(self._directory)
         except OSError as error:
-            raise StorageError(f"{place}: cannot be built: {error}") from error
+            raise StorageError(f"{path}: cannot be built: {error}") from error
         finally:
             shutil.rmtree(fresh, ignore_errors=True)
 
@@ -129,12 +131,12 @@ class DirectoryTrees:
         # What is left for want of a descriptor goes with the next start.
         with suppress(OSError):
             for path in self._directory.glob(TREE_PREFIX + "*"):
-                if path != self._place(generation):
+                if path != self._tree_directory(generation):
                     if not wait:
                         _remove_soon(path / DATA_FILE)
                     shutil.rmtree(path, ignore_errors=True)
 
-    def _place(self, generation: int) -> Path:
+    def _tree_directory(self, generation: int) -> Path:
         return self._directory / f"{TREE_PREFIX}{generation}"
 
     def _generations(self) -> list[int]:

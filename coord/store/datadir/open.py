@@ -125,14 +125,14 @@ def _make_directory(directory: Path) -> None:
     """Make the directory, durably: what is durable in it is lost if its own name is."""
     if environment_exists(directory / LOG):
         return
-    made = [place for place in directory.parents if not place.exists()]
+    made = [parent for parent in directory.parents if not parent.exists()]
     try:
         directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         # Also that of a directory which exists: whoever made it may have been stopped right here.
-        for place in (directory, *made):
+        for parent in (directory, *made):
             # One that may be passed and not read cannot be synced by us.
             with suppress(PermissionError):
-                sync_directory(place.parent)
+                sync_directory(parent.parent)
     except OSError as error:
         raise StorageError(f"{directory}: {error.strerror}") from error
 
@@ -150,18 +150,18 @@ def _require_own(directory: Path, owner: NodeId, node_id: NodeId) -> None:
 
 
 def _open_log(directory: Path, options: StoreOptions) -> Environment:
-    place = directory / LOG
-    if not environment_exists(place):
+    path = directory / LOG
+    if not environment_exists(path):
         if any(directory.glob(TREE_PREFIX + "[0-9]*")) or (directory / SNAPSHOTS).exists():
             # Its votes and entries are gone, so this member's word is no longer what it was.
-            raise CorruptionError(f"{place}: missing, though the directory was in use")
+            raise CorruptionError(f"{path}: missing, though the directory was in use")
         number = 1 + int.from_bytes(options.random_bytes(INCARNATION_BYTES), "big")
         identity = Identity(options.node_id, Incarnation(number))
-        create_environment(place, meta=format_records(identity))
+        create_environment(path, meta=format_records(identity))
     # The log reaches back to the older of two snapshots, so it outgrows the tree. All members would
     # end at a full map, for good. Address space costs nothing, but some machines have only 512 GiB.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
-    return open_log(place, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
+    return open_log(path, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
 
 
 def _run_backwards(closers: list[Callable[[], None]]) -> None:

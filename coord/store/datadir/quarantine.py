@@ -127,30 +127,30 @@ class DirectoryDoctor:
             )
         return Diagnosis(findings, lost, log.cluster_id or b"")
 
-    def _verified(self, kind: str, place: Path) -> Finding:
-        self._on_part(place)
+    def _verified(self, kind: str, path: Path) -> Finding:
+        self._on_part(path)
         try:
-            verify_environment_in_child(kind, place)
+            verify_environment_in_child(kind, path)
         except CorruptionError as error:
-            return Finding(place, str(error))
-        return Finding(place)
+            return Finding(path, str(error))
+        return Finding(path)
 
     def _tree(self, log: RaftLog) -> Finding | None:
         """The tree that the next start would open; None if there has never been one."""
         shutdown_marker = log.shutdown_marker
         if shutdown_marker.generation == 0:
             return None
-        place = self._directory / f"{TREE_PREFIX}{shutdown_marker.generation}"
+        path = self._directory / f"{TREE_PREFIX}{shutdown_marker.generation}"
         identity = DirectoryTrees(self._directory, 0).identity(shutdown_marker.generation)
         reason = CorruptionMarker(self._directory).reason() or why_unsafe(
             shutdown_marker, identity, read_boot_id()
         )
         if reason:
-            return Finding(place, f"will be rebuilt at the next start: {reason}", will_rebuild=True)
-        return self._verified("tree", place)
+            return Finding(path, f"will be rebuilt at the next start: {reason}", will_rebuild=True)
+        return self._verified("tree", path)
 
-    def _lost_entries(self, log: RaftLog, place: Path) -> str:
-        env = open_reader(place, live=False)
+    def _lost_entries(self, log: RaftLog, path: Path) -> str:
+        env = open_reader(path, live=False)
         try:
             open_tables(env)
             with env.read() as txn:
@@ -189,22 +189,22 @@ class DirectoryDoctor:
         else:
             doomed = [finding.path for finding in diagnosis.damaged]
         try:
-            place = self._new_place()
+            destination = self._new_directory()
             for path in doomed:
-                path.rename(place / path.name)
+                path.rename(destination / path.name)
                 if path.name == LOG:
                     sync_directory(self._directory)
-            for directory in (place, self._directory / SNAPSHOTS, self._directory):
+            for directory in (destination, self._directory / SNAPSHOTS, self._directory):
                 if directory.exists():
                     sync_directory(directory)
         except OSError as error:
             raise StorageError(f"{error.filename}: {error.strerror}") from error
-        return place
+        return destination
 
-    def _new_place(self) -> Path:
+    def _new_directory(self) -> Path:
         root = self._directory / QUARANTINE
         root.mkdir(modes.SUBDIRECTORY, exist_ok=True)
         taken = [int(p.name) for p in root.iterdir() if p.name.isdecimal()]
-        place = root / str(1 + max(taken, default=0))
-        place.mkdir()
-        return place
+        destination = root / str(1 + max(taken, default=0))
+        destination.mkdir()
+        return destination

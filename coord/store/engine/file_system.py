@@ -52,12 +52,12 @@ def kind_of(directory: Path, mounts: Path = MOUNTS) -> str | None:
         lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
     except OSError:
         return None
-    place = os.path.realpath(directory)
+    real_path = os.path.realpath(directory)
     best, found = -1, None
     for line in lines:
         fields, _, tail = line.partition(" - ")
         point = _unescape(fields.split(" ")[4])
-        holds = place == point or place.startswith(point.rstrip("/") + "/")
+        holds = real_path == point or real_path.startswith(point.rstrip("/") + "/")
         # Of two mounts on one place the later one covers the earlier.
         if holds and len(point) >= best:
             best, found = len(point), tail.split(" ")[0]

@@ -115,7 +115,7 @@ def test_an_empty_transaction_is_legal(log: Log) -> None:
     assert (log.multi().code, log.multi().body) == (0, ())
 
 
-def test_large_data_of_one_transaction_gets_different_places(log: Log) -> None:
+def test_large_data_of_one_transaction_gets_different_keys(log: Log) -> None:
     """Two large values of one entry are two values."""
     log.multi(create("/a", b"a" * 2_000), create("/b", b"b" * 2_000))
     assert [log.reader.get(path) for path in ("/a", "/b")] == [

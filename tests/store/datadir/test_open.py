@@ -404,7 +404,7 @@ def test_a_newer_log_format_is_refused_and_the_lock_released(tmp_path: Path) -> 
             machine.open()
 
 
-def test_an_unwritable_place_is_said_so(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_said_so(tmp_path: Path) -> None:
     """A file in the place of the directory is named with the system's reason."""
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="File exists"):

@@ -31,7 +31,7 @@ def test_a_copy_is_one_until_it_is_claimed(original: Path, tmp_path: Path) -> No
     assert not origin.is_copy(copy)
 
 
-def test_a_copy_in_the_same_place_is_one(original: Path, tmp_path: Path) -> None:
+def test_a_copy_at_the_same_path_is_one(original: Path, tmp_path: Path) -> None:
     """Its files often get the inode numbers that have just become free."""
     for number in range(5):
         shutil.copytree(original, tmp_path / str(number))

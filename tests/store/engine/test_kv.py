@@ -328,9 +328,9 @@ def test_lmdb_a_scan_does_not_begin_outside_its_range(tmp_path: Path, kind: str)
     file = tmp_path / "env" / DATA_FILE
     data = file.read_bytes()
     (_, first), (_, second), (border, third), (_, fourth), *_ = leaves_of(data).items()
-    misplaced, place = (fourth, second) if kind == "scan_back" else (first, third)
+    misplaced, offset = (fourth, second) if kind == "scan_back" else (first, third)
     with file.open("r+b") as handle:
-        handle.seek(place)
+        handle.seek(offset)
         handle.write(data[misplaced : misplaced + PAGE])
     start, stop = (b"k", border) if kind == "scan_back" else (border[:-1], None)
 
@@ -360,18 +360,18 @@ def test_lmdb_a_file_that_outgrew_its_only_writer_is_damaged(tmp_path: Path) -> 
 
 def test_lmdb_a_reader_that_was_killed_pins_nothing(tmp_path: Path) -> None:
     """Whoever checks the file in use may be ended by anybody: its pages are used again."""
-    place = tmp_path / "env"
-    env = make_lmdb(place)
+    offset = tmp_path / "env"
+    env = make_lmdb(offset)
     table = env.table("t")
     keys = [numbered(number) for number in range(2_000)]
     for _ in range(10):
         fill(env, table, *keys)
-    before = (place / DATA_FILE).stat().st_size
-    command = [sys.executable, "-c", DIES_READING, str(place)]
+    before = (offset / DATA_FILE).stat().st_size
+    command = [sys.executable, "-c", DIES_READING, str(offset)]
     assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
     for _ in range(100):
         fill(env, table, *keys)
-    assert (place / DATA_FILE).stat().st_size < 3 * before
+    assert (offset / DATA_FILE).stat().st_size < 3 * before
     env.close()
 
 

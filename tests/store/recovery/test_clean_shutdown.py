@@ -120,7 +120,7 @@ MOUNTS = """\
 
 
 @pytest.mark.parametrize(
-    ("place", "kind"),
+    ("path", "kind"),
     [
         ("/data", "ext4"),
         ("/mnt/share", "nfs4"),
@@ -132,16 +132,16 @@ MOUNTS = """\
         ("/over/x", "cifs"),
     ],
 )
-def test_file_system_of_a_place(tmp_path: Path, place: str, kind: str) -> None:
+def test_file_system_of_a_path(tmp_path: Path, path: str, kind: str) -> None:
     """The innermost and newest mount that holds the place decides."""
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
-    assert kind_of(Path(place), mounts) == kind
+    assert kind_of(Path(path), mounts) == kind
     if is_remote(kind):
         with pytest.raises(StorageError, match=f"is on {kind}, where fsync and locks"):
-            require_local(Path(place), mounts)
+            require_local(Path(path), mounts)
     else:
-        require_local(Path(place), mounts)
+        require_local(Path(path), mounts)
 
 
 def test_remote_kinds() -> None:

@@ -11,7 +11,7 @@ _MEMORY = Path("/dev/shm")
 
 
 @contextmanager
-def place() -> Iterator[Path]:
+def scratch_directory() -> Iterator[Path]:
     """A fresh directory, in memory if possible: syncs cost nothing there, and protect nothing that
     is tried here."""
     parent = str(_MEMORY) if _MEMORY.is_dir() else None
