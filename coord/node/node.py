@@ -105,7 +105,7 @@ class Node:
         self.leaders = LeaderHistory(self.id, clock, self.is_linked)
         self.forwarder = Forwarder(driver, loop, self._unapplied)
         self.spaces = SpaceTracker(self.id, raft, store, self.is_linked)
-        self.membership_manager = membership_manager = MembershipManager(driver, self.id)
+        self.membership_manager = manager = MembershipManager(driver, self.id)
         self.features = features = FeatureLevels(
             driver, store, self.id, settings.feature_level, self.is_linked, holds=settings.hold
         )
@@ -121,9 +121,7 @@ class Node:
         self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
         hashing = HashQueue(offload or _inline(loop))
         self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
-        maintenance = Maintenance(
-            self.membership_manager, self.housekeeping, self.history, self.features
-        )
+        maintenance = Maintenance(manager, self.housekeeping, self.history, self.features)
         self.admin = admin = Admin(context, maintenance, status, accounts, self.inspector, calls)
         self.gateway = Gateway(
             context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
@@ -138,14 +136,7 @@ class Node:
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = PeerRouter(
-            driver,
-            self.forwarder,
-            self.liveness,
-            admin,
-            self.digests,
-            membership_manager,
-            features,
-            ticker,
+            driver, self.forwarder, self.liveness, admin, self.digests, manager, features, ticker
         )
         self._periodic = PeriodicTasks(self._upkeep_table())
 

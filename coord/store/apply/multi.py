@@ -93,10 +93,7 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
             if tree.who is not None:
                 tree.require_role(kind, operation[1:])
             if kind == _SET:
-                result: tuple[Any, ...] = (
-                    OK,
-                    tree.set(operation[1], operation[2], operation[3])[0],
-                )
+                result: tuple[Any, ...] = OK, tree.set(operation[1], operation[2], operation[3])[0]
                 kept += len(row[-1])
             else:
                 changed = len(row)
