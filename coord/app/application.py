@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.auth.audit import Audit
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
-    from coord.server.http.app import HttpDoor
+    from coord.server.http.app import HttpServer
     from coord.store.datadir.corruption_marker import Suspicion
     from coord.store.datadir.open import MemberStore
 
@@ -391,7 +391,7 @@ class Application:
         )
         diagnostics.attach(self._config, node, listener)
         if zookeeper.words:
-            listener.words = words.make_desk(self._config, node, listener).answer
+            listener.words = words.make_responder(self._config, node, listener).answer
         return listener
 
     def _make_scrubber(self, node: Node, store: MemberStore) -> Scrubber:
@@ -501,7 +501,7 @@ class Application:
         self,
         node: Node,
         listener: ClientListener,
-        http_server: HttpDoor | None,
+        http_server: HttpServer | None,
         transport: PeerTransport,
     ) -> None:
         """Transfer leadership, so that writes continue elsewhere, and then end all client

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from coord.app.tls import ServerTls
     from coord.config import Config
     from coord.node.node import Node
-    from coord.server.http.app import HttpDoor
+    from coord.server.http.app import HttpServer
     from coord.server.listener import ClientListener
 
 log = logging.getLogger(__name__)
@@ -34,11 +34,11 @@ async def start(
     clients: ClientListener,
     sock: socket.socket | None,
     tls: ServerTls | None = None,
-) -> HttpDoor | None:
+) -> HttpServer | None:
     """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
     if sock is None:
         return None
-    from coord.server.http.app import HttpDoor  # noqa: PLC0415 - see load()
+    from coord.server.http.app import HttpServer  # noqa: PLC0415 - see load()
     from coord.server.http.monitoring.plaintext import require_tls  # noqa: PLC0415 - as above
 
     acceptor = tls.acceptors.get("http") if tls else None
@@ -46,7 +46,7 @@ async def start(
     names.update(http_names(config))
     guards = [require_tls(acceptor.failures)] if acceptor and config.tls.http == "required" else []
     collector = words.make_collector(config, node, clients)
-    listener = HttpDoor(node, names, config.node.http_trusted, guards, collector)
+    listener = HttpServer(node, names, config.node.http_trusted, guards, collector)
     try:
         if acceptor:
             await listener.start(sock, partial(acceptor.wrap, run=handshakes_under(node.scheduler)))
@@ -65,7 +65,7 @@ def _page(config: Config) -> str:
     return next(own, "") or config.node.http
 
 
-async def close(listener: HttpDoor | None) -> None:
+async def close(listener: HttpServer | None) -> None:
     """Finish the requests in progress, then close the listener."""
     if listener is not None:
         await listener.stop()

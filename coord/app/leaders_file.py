@@ -64,17 +64,17 @@ def _leadership(term: int, leader: int, since_ms: int, reason: str) -> Leadershi
 def remember_leaders(node: Node, directory: Path) -> None:
     """Have the node recall what the file holds, and the file follow what the node learns. Before
     the node is started. What lies beyond its term is not its own past: data were put back."""
-    file, book = LeadersFile(directory), node.leaders
-    book.recall(it for it in file.read() if it.term <= node.raft.term)
-    book.on_news = _Writer(file, book).write_soon
+    file, history = LeadersFile(directory), node.leaders
+    history.recall(it for it in file.read() if it.term <= node.raft.term)
+    history.on_news = _Writer(file, history).write_soon
 
 
 class _Writer:
     """Away from the loop, for the disk may be slow; one write at a time."""
 
-    def __init__(self, file: LeadersFile, book: LeaderBook) -> None:
+    def __init__(self, file: LeadersFile, history: LeaderBook) -> None:
         self._file = file
-        self._book = book
+        self._history = history
         self._writing: asyncio.Task[None] | None = None
         self._is_news = False
 
@@ -86,4 +86,4 @@ class _Writer:
     async def _write(self) -> None:
         while self._is_news:
             self._is_news = False
-            await asyncio.to_thread(self._file.write, tuple(self._book.kept))
+            await asyncio.to_thread(self._file.write, tuple(self._history.kept))

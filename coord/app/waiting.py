@@ -19,7 +19,7 @@ from coord.model.requests import STATUS, Admin, Auth
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import WORD_BYTES, Front, sniff
 from coord.server.words import admin_server
-from coord.server.words.desk import answer_while_waiting
+from coord.server.words.responder import answer_while_waiting
 
 if TYPE_CHECKING:
     from coord.config import Config

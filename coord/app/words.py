@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import coord
 from coord.model.limits import TICK_MS
 from coord.server.words.collect import Collector
-from coord.server.words.desk import WordDesk
 from coord.server.words.facts import SettingsFacts
+from coord.server.words.responder import WordResponder
 
 if TYPE_CHECKING:
     from coord.config import Config
@@ -21,9 +21,9 @@ ZOOKEEPER_VERSION: Final = "3.9.3"
 """Whose clients and rules this version follows. Clients choose their requests by it."""
 
 
-def make_desk(config: Config, node: Node, listener: ClientListener) -> WordDesk:
+def make_responder(config: Config, node: Node, listener: ClientListener) -> WordResponder:
     """Who answers the words that the configuration allows."""
-    return WordDesk(make_collector(config, node, listener), config.zookeeper.words)
+    return WordResponder(make_collector(config, node, listener), config.zookeeper.words)
 
 
 def make_collector(config: Config, node: Node, listener: ClientListener) -> Collector:

@@ -45,9 +45,9 @@ class Host:
     def __init__(self, name, stack):
         self.name, self._stack = name, stack
         argv = ["unshare", "-n", "sh", "-c", "echo ready; exec cat"]
-        keeper = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert stack.enter_context(keeper).stdout.readline() == b"ready\n"
-        self.pid = keeper.pid
+        holder = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert stack.enter_context(holder).stdout.readline() == b"ready\n"
+        self.pid = holder.pid
         self.prefix = ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
         self.ip("link set lo up")
 

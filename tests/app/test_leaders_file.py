@@ -54,16 +54,16 @@ def test_a_file_that_cannot_be_written_is_done_without(
 async def test_a_node_recalls_and_goes_on_writing(tmp_path: Path) -> None:
     """Terms that it has not reached are not its own past."""
     single = Single()
-    book, term = single.node.leaders, int(single.node.raft.term)
-    book.kept.clear()
+    history, term = single.node.leaders, int(single.node.raft.term)
+    history.kept.clear()
     beyond = Leadership(term + 1, 2, FIRST.since_ms, START)
     LeadersFile(tmp_path).write([Leadership(0, 3, FIRST.since_ms, START), beyond])
 
     remember_leaders(single.node, tmp_path)
-    assert [(it.term, it.leader) for it in book.kept] == [(0, 3)]
+    assert [(it.term, it.leader) for it in history.kept] == [(0, 3)]
 
     for ahead in range(1, 4):
-        book.changed(Term(term + ahead), NodeId(2))
-    while LeadersFile(tmp_path).read() != list(book.kept):
+        history.changed(Term(term + ahead), NodeId(2))
+    while LeadersFile(tmp_path).read() != list(history.kept):
         await asyncio.sleep(0.01)
-    assert len(book.kept) == 4
+    assert len(history.kept) == 4

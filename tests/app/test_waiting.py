@@ -14,7 +14,7 @@ from coord.config import load
 from coord.model.diagnosis import NodeView, diagnose
 from coord.model.errors import ConnectionLostError
 from coord.model.requests import DIGEST, STATUS
-from coord.server.words.desk import NOT_SERVING
+from coord.server.words.responder import NOT_SERVING
 
 
 def _responder(tmp_path, settings=()):

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words.collect import Collector
-from coord.server.words.desk import WordDesk
 from coord.server.words.facts import SettingsFacts
+from coord.server.words.responder import WordResponder
 from tests.node.single import Single
 
 VERSION = "3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC"
@@ -36,11 +36,13 @@ class Office:
         listener = cast("Any", SimpleNamespace(connections=2, refused=7))
         self.collector = Collector(self.single.node, listener, VERSION, directory, SETTINGS)
         words = {word.decode() for word in FOUR_LETTER_WORDS}
-        self.desk = WordDesk(self.collector, words if allowed is None else allowed.split())
+        self.responder = WordResponder(
+            self.collector, words if allowed is None else allowed.split()
+        )
 
     def ask(self, word: str) -> str:
         """The answer; there must be one."""
-        answer = self.desk.answer(word.encode())
+        answer = self.responder.answer(word.encode())
         assert answer is not None
         return (answer() if callable(answer) else answer).decode()
 

@@ -20,7 +20,7 @@ ANSWER = bytes(12 * MIB)
 PATIENCE_S = 120
 
 
-class Door:
+class WordServer:
     """A listener whose every word has an answer that no socket's buffers hold."""
 
     def __init__(self) -> None:
@@ -51,9 +51,9 @@ class Door:
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Door]:
+async def server() -> AsyncIterator[WordServer]:
     """Open."""
-    made = Door()
+    made = WordServer()
     yield made
     made.listener.stop_accepting()
     made.listener.abort_all()
@@ -68,25 +68,25 @@ async def received(asking: socket.socket) -> int:
 
 
 async def test_a_client_that_does_not_read_its_answer_loses_it(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    server: WordServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would keep a connection, and megabytes, for as long as it likes."""
     monkeypatch.setattr(connection, "LINGER_MS", 50)
-    asking = await door.client()
+    asking = await server.client()
     async with asyncio.timeout(PATIENCE_S):
-        await door.closed.wait()
+        await server.closed.wait()
 
-    assert door.listener.connections == 0
+    assert server.listener.connections == 0
     with asking:
         assert await received(asking) < len(ANSWER)
 
 
 async def test_a_client_that_reads_gets_all_of_its_answer(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    server: WordServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Then the connection ends."""
     monkeypatch.setattr(connection, "LINGER_MS", PATIENCE_S * 1_000)
-    with await door.client() as asking:
+    with await server.client() as asking:
         assert await received(asking) == len(ANSWER)
     async with asyncio.timeout(PATIENCE_S):
-        await door.closed.wait()
+        await server.closed.wait()

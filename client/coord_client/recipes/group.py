@@ -164,7 +164,7 @@ class Membership:
         self._is_prepared = self._has_joined = self._has_left = False
         self._joined_ms = 0
         self._creating: asyncio.Task[Stat] | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._rejoining: asyncio.Task[None] | None = None
 
     @property
     def is_member(self) -> bool:
@@ -179,8 +179,8 @@ class Membership:
 
     def keep_joined(self) -> None:
         """Join in the background, and again whenever the member's znode is lost."""
-        if self._keeper is None:
-            self._keeper = self._client.spawn(self._keep(), "coord-group-keeper")
+        if self._rejoining is None:
+            self._rejoining = self._client.spawn(self._keep(), "coord-group-keeper")
 
     async def _create(self, *, wait: bool) -> None:
         steps = steps_of(self._client, parent_of(self._path), Group.KIND, self._acl)
@@ -282,7 +282,7 @@ class Membership:
     async def update(self, data: bytes) -> None:
         """Change the member's data. A member that has lost its znode rejoins with this data."""
         self._data = checked_data(data)
-        if self._has_left and self._keeper is None:
+        if self._has_left and self._rejoining is None:
             warn_once(self._client, f"not updating {self._path}, which has left; join again first")
         if self._stat is not None and self.is_member:
             await self._tell(self._stat)
@@ -308,11 +308,11 @@ class Membership:
 
         On a timeout, raises OperationTimeoutError and continues in the background.
         """
-        if self._keeper is None:
+        if self._rejoining is None:
             return
-        check_loop(self._keeper.get_loop())
-        self._keeper.cancel()
-        self._keeper, self._has_left = None, True
+        check_loop(self._rejoining.get_loop())
+        self._rejoining.cancel()
+        self._rejoining, self._has_left = None, True
         was_member = self.is_member
         stat, self._stat = self._stat, None
         if stat is not None and was_member and self._client.state is not ConnectionState.CLOSED:

@@ -249,7 +249,7 @@ def _make_room(connections: dict[_Connection, None]) -> bool:
     return False
 
 
-class HttpDoor:
+class HttpServer:
     """Serves the application on a bound socket until stopped."""
 
     def __init__(

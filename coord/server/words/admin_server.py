@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.server.words import render
 from coord.server.words.collect import Collector
-from coord.server.words.desk import NOT_SERVING
+from coord.server.words.responder import NOT_SERVING
 
 if TYPE_CHECKING:
     from coord.model.steps import Steps

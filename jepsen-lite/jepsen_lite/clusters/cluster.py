@@ -53,16 +53,16 @@ class Node(Protocol):
         """Start its process, without waiting until it serves."""
 
 
-async def take_down(node: Node, keeper: object) -> None:
-    """``kill -9`` a node, and keep it down until ``keeper`` brings it back."""
-    node.process.kept_down_by.add(keeper)
+async def take_down(node: Node, owner: object) -> None:
+    """``kill -9`` a node, and keep it down until ``owner`` brings it back."""
+    node.process.kept_down_by.add(owner)
     await node.process.kill()
 
 
-async def bring_back(node: Node, keeper: object) -> None:
+async def bring_back(node: Node, owner: object) -> None:
     """Start a node that is down, unless somebody else keeps it so."""
     process = node.process
-    process.kept_down_by.discard(keeper)
+    process.kept_down_by.discard(owner)
     if not process.kept_down_by and not process.is_running:
         await node.start()
 

@@ -108,19 +108,19 @@ def test_a_waiting_job_wrapper_and_an_ephemeral_survive_sighup(coord_cluster, st
     hosts = ["--hosts", coord_cluster.hosts]
     holder, terminal = start(*COORD, "lock", *hosts, "/l", "--", "sh", "-c", "echo held; sleep 600")
     await_line(holder, "held")
-    keeper, keepers_terminal = start(*COORD, "create", "-e", *hosts, "/e")
-    await_line(keeper, "until this command exits")
+    owner, owners_terminal = start(*COORD, "create", "-e", *hosts, "/e")
+    await_line(owner, "until this command exits")
     standby, _ = start(*COORD, "lock", *hosts, "/l", "--", "echo", "taken over")
     listing = [*COORD, "ls", *hosts, "/l"]
     while len(subprocess.check_output(listing).splitlines()) < 2:
         assert standby.poll() is None
 
     standby.send_signal(signal.SIGHUP)
-    keeper.send_signal(signal.SIGHUP)
+    owner.send_signal(signal.SIGHUP)
     terminal.close()
 
     assert holder.wait(30) == 128 + signal.SIGHUP
     await_line(standby, "taken over")
-    assert keeper.poll() is None
-    keepers_terminal.close()
-    assert keeper.wait(30) == 0
+    assert owner.poll() is None
+    owners_terminal.close()
+    assert owner.wait(30) == 0

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import aiohttp
 import pytest
 
-from coord.server.http.app import HttpDoor
+from coord.server.http.app import HttpServer
 from tests.node.single import Single
 
 
@@ -47,9 +47,9 @@ def running(single: Single) -> Iterator[None]:
 async def house() -> AsyncIterator[House]:
     """Open while a test runs."""
     single = Single()
-    door = HttpDoor(single.node, ("coord.example",))
+    server = HttpServer(single.node, ("coord.example",))
     with socket.create_server(("127.0.0.1", 0)) as sock, running(single):
-        await door.start(sock)
+        await server.start(sock)
         async with aiohttp.ClientSession() as client:
             yield House(single, client, sock.getsockname()[1])
-        await door.stop()
+        await server.stop()

@@ -207,12 +207,12 @@ async def test_what_is_no_http_is_told_so(house: House, line: bytes) -> None:
 async def test_who_asks_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither without a word nor within one: such connections would take the place of others."""
     monkeypatch.setattr(app, "KEEP_ALIVE_S", 0.1)
-    door = app.HttpDoor(Single().node)
+    server = app.HttpServer(Single().node)
     with socket.create_server(("127.0.0.1", 0)) as sock:
-        await door.start(sock)
+        await server.start(sock)
         for begun in (b"", b"GET /livez HTTP/1.1\r\nHost: loc"):
             reader, writer = await asyncio.open_connection(*sock.getsockname())
             writer.write(begun)
             assert await reader.read() == b""
             writer.close()
-        await door.stop()
+        await server.stop()

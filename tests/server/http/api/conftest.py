@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from coord.server.http.app import HttpDoor
+from coord.server.http.app import HttpServer
 from coord.server.listener import ClientListener
 from tests.node.single import Single
 from tests.node.stepping import iterate
@@ -36,10 +36,10 @@ class Api:
     """A client of the door."""
 
     def __init__(
-        self, single: Single, door: HttpDoor, client: aiohttp.ClientSession, port: int
+        self, single: Single, server: HttpServer, client: aiohttp.ClientSession, port: int
     ) -> None:
         self.single = single
-        self.door = door
+        self.server = server
         self.client = client
         self.port = port
         self.iteration = 0
@@ -102,14 +102,14 @@ async def _move(api: Api) -> None:
 async def api(request: pytest.FixtureRequest) -> AsyncIterator[Api]:
     """Open while a test runs. An indirect parameter gives further node settings."""
     single = Single(super_digest=SUPER, **getattr(request, "param", {}))
-    door = HttpDoor(single.node, ("coord.example",))
+    server = HttpServer(single.node, ("coord.example",))
     with socket.create_server(("127.0.0.1", 0)) as sock:
-        await door.start(sock)
+        await server.start(sock)
         async with aiohttp.ClientSession() as client:
-            made = Api(single, door, client, sock.getsockname()[1])
+            made = Api(single, server, client, sock.getsockname()[1])
             mover = asyncio.create_task(_move(made))
             yield made
-        await door.stop()
+        await server.stop()
     mover.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await mover

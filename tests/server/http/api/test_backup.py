@@ -46,5 +46,5 @@ async def test_without_a_super_user_whoever_comes_through_a_proxy_is_a_stranger(
 
 async def test_one_at_a_time(api: Api) -> None:
     """The next may try again."""
-    async with api.door.services.backing_up:
+    async with api.server.services.backing_up:
         assert (await api.refused("GET", "/v1/backup", headers=ROOT)).status == 429

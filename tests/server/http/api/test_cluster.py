@@ -28,7 +28,7 @@ async def test_the_cluster_of_one(api: Api) -> None:
 async def test_who_was_removed_a_moment_ago_is_left_out(api: Api) -> None:
     """The members' answers are kept for a while, and still tell of it."""
     await api.get("/v1/cluster")
-    gathering = api.door.services.gathering
+    gathering = api.server.services.gathering
     gathering._found_s = math.inf
     seats = gathering._found[1]["members"]
     seats.append({**seats[0], "id": 2})
@@ -59,7 +59,7 @@ async def test_changes_are_the_super_user_s(api: Api) -> None:
 
 async def test_samples_tell_what_grew(api: Api) -> None:
     """Since the look before."""
-    samples = api.door.services.samples
+    samples = api.server.services.samples
     samples.take()
     await api.post("/v1/nodes/x", {})
     samples.take()
@@ -72,7 +72,7 @@ async def test_samples_tell_what_grew(api: Api) -> None:
 async def test_latencies_are_those_of_reads_and_writes(api: Api) -> None:
     """Heartbeats wait for the leader's next round, questions about the cluster for its members:
     they say nothing of how long work takes."""
-    samples, traffic = api.door.services.samples, api.single.node.gateway.traffic
+    samples, traffic = api.server.services.samples, api.single.node.gateway.traffic
     samples.take()
     for kind in (rq.Ping, rq.Admin):
         traffic.by_kind.setdefault(kind, Histogram(LATENCY_BOUNDS_MS)).observe(900)

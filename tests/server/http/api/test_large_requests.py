@@ -201,7 +201,7 @@ async def test_an_abandoned_upload_is_no_server_error(api, caplog):
     """It was logged with a traceback."""
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"PUT /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999\r\n\r\nx")
-    room = api.door.services.large_bodies
+    room = api.server.services.large_bodies
     while room._value == LARGE_BODIES_MAX:
         await asyncio.sleep(0.001)
     writer.close()
@@ -382,7 +382,7 @@ async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
     """Its changes were all decoded at once."""
     peer, paths, revision = _directory(api, 900)
     _multi(peer, (rq.Delete(path, -1) for path in paths))
-    past = as_of.Past(api.door.services.node, revision)
+    past = as_of.Past(api.server.services.node, revision)
 
     assert past._scan()
     assert 0 < past.size <= as_of.SCANNED_AT_ONCE

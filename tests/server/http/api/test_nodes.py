@@ -310,7 +310,7 @@ async def test_without_a_quorum_stale_reads_are_served(
 async def test_little_of_the_past_is_kept(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """As much as one look may need, and nothing that nobody looks at."""
     monkeypatch.setattr(as_of, "PATHS_MAX", 4)
-    pasts = api.door.services.pasts
+    pasts = api.server.services.pasts
     revisions = [(await api.post(f"/v1/nodes/{name}", {}))["revision"] for name in "abcd"]
     for revision in revisions[:3]:
         await api.get(f"/v1/nodes/a?revision={revision}")

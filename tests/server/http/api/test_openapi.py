@@ -30,7 +30,7 @@ from schemathesis.specs.openapi.checks import (
 from coord.model.limits import REVISION_MAX, SECRET_BYTES
 from coord.server.http.api.openapi import document
 from coord.server.http.api.routes import ENDPOINTS
-from coord.server.http.app import HttpDoor
+from coord.server.http.app import HttpServer
 from coord.server.http.common import waiting
 from coord.server.http.common.params import SESSION, handle_of
 from tests.node.single import Single
@@ -69,12 +69,12 @@ class Served:
 
     async def _run(self) -> None:
         single = Single()
-        door = HttpDoor(single.node)
-        await door.start(self._sock)
+        server = HttpServer(single.node)
+        await server.start(self._sock)
         while not self._stop.is_set():
             single.pass_ms(10)
             await asyncio.sleep(0.001)
-        await door.stop()
+        await server.stop()
 
     def __enter__(self) -> Self:
         self._thread.start()

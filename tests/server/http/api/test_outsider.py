@@ -30,7 +30,7 @@ from coord.protocol.zookeeper import requests as zookeeper_requests
 from coord.server.http.api import recipes, writes
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.words.collect import Collector
-from coord.server.words.desk import WordDesk
+from coord.server.words.responder import WordResponder
 from tests.node import zookeeper as zk
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Peer, Single, create, put
@@ -305,9 +305,9 @@ def call_words(scene, directory):
     """Every word, including those that are off by default."""
     listener = SimpleNamespace(connections=1, refused=0)
     collector = Collector(scene.single.node, listener, "version", directory, SETTINGS)
-    desk = WordDesk(collector, [word.decode() for word in FOUR_LETTER_WORDS])
+    responder = WordResponder(collector, [word.decode() for word in FOUR_LETTER_WORDS])
     for word in FOUR_LETTER_WORDS:
-        answer = desk.answer(word, zk.ADDRESS)
+        answer = responder.answer(word, zk.ADDRESS)
         scene.replies.append((word, answer() if callable(answer) else answer))
 
 
@@ -400,7 +400,7 @@ async def call_http(scene, login, endpoints=ENDPOINTS):
 async def call_other_routes(scene, login):
     """The routes outside the API's table, and raw values."""
     known = {endpoint.path for endpoint in ENDPOINTS} | {"/page/feed"}
-    for resource in scene.api.door._runner.app.router.resources():
+    for resource in scene.api.server._runner.app.router.resources():
         if resource.canonical not in known:
             await fetch(scene, "GET", resource.canonical.format(name="js/api.js"), login)
     raw = {**login, "Accept": "application/octet-stream"}
@@ -481,7 +481,7 @@ async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credentia
 async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
     """Every other route, opcode and word is refused, although all ACLs are open."""
     statuses = {}
-    for route in scene.api.door._runner.app.router.routes():
+    for route in scene.api.server._runner.app.router.routes():
         url = route.resource.canonical.format(path="top", session=1, name="js/api.js")
         async with scene.api.client.request(route.method, scene.api.url(url)) as reply:
             statuses[url] = statuses.get(url, set()) | {reply.status}

@@ -76,8 +76,8 @@ async def test_changes_of_the_leader_are_part_of_a_session_s_story(api: Api) -> 
     session = own["Coord-Session"].partition(".")[0]
     opened = await api.get(f"/v1/sessions/{session}")
     assert opened["leaders"] == []
-    book = api.single.node.leaders
-    book.kept.append(Leadership(7, 2, opened["opened_ms"] + 1, SILENCE))
+    history = api.single.node.leaders
+    history.kept.append(Leadership(7, 2, opened["opened_ms"] + 1, SILENCE))
     later = {"term": 7, "leader": 2, "since_ms": opened["opened_ms"] + 1, "reason": SILENCE}
     assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
 
@@ -85,7 +85,7 @@ async def test_changes_of_the_leader_are_part_of_a_session_s_story(api: Api) -> 
         await asyncio.sleep(0.001)
     await api.ask("DELETE", f"/v1/sessions/{session}", headers=own)
     told = await api.get(f"/v1/sessions/{session}")
-    book.kept.append(Leadership(8, 1, told["ended_ms"] + 1, SILENCE))
+    history.kept.append(Leadership(8, 1, told["ended_ms"] + 1, SILENCE))
     assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
 
 
@@ -158,7 +158,7 @@ async def test_an_idle_address_gives_its_session_back(api: Api) -> None:
     """Reading leaves no session behind for long."""
     await api.get("/v1/nodes/")
     assert (await api.get("/v1/sessions"))["total"] == 1
-    callers = api.door.services.callers
+    callers = api.server.services.callers
     for caller in callers.shared():
         caller.used_s -= 31
     callers.tick()

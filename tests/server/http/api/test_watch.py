@@ -169,7 +169,7 @@ async def test_the_end_is_told(api: Api) -> None:
         api.single.node.gateway.end_all("draining", "for the test")
         ended = await stream.next()
     assert (ended.event, ended.data["code"]) == ("end", "connection-lost")
-    while api.door.services.feeds:
+    while api.server.services.feeds:
         await asyncio.sleep(0.01)
 
 
@@ -190,7 +190,7 @@ async def test_a_client_that_reads_nothing_is_dropped(
     await api.post("/v1/nodes/large", {})
     _, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1_000)
     writer.write(b"GET /v1/watch/large?values=true HTTP/1.1\r\nHost: localhost\r\n\r\n")
-    feeds = api.door.services.feeds
+    feeds = api.server.services.feeds
     async with asyncio.timeout(20):
         while not feeds:
             await asyncio.sleep(0.01)
@@ -222,7 +222,7 @@ async def test_a_watch_whose_client_has_gone_makes_room(api, monkeypatch):
     await api.post("/v1/nodes/idle", {})
     async with watching(api, "idle") as stream:
         await stream.next()
-        (feed,) = api.door.services.feeds
+        (feed,) = api.server.services.feeds
     await until(feed.is_abandoned)
 
     async with watching(api, "idle") as stream:
@@ -236,7 +236,7 @@ async def test_an_ended_watch_is_freed_without_the_cycle_collector(api, is_ended
     try:
         async with watching(api, "") as stream:
             await stream.next()
-            feed = weakref.ref(*api.door.services.feeds)
+            feed = weakref.ref(*api.server.services.feeds)
             if is_ended_by_server:
                 feed().end(OverloadedError("too slow"))
         await api.post("/v1/nodes/wake", {})

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 import aiohttp
 
-from coord.server.http.app import HttpDoor
+from coord.server.http.app import HttpServer
 from coord.server.http.monitoring.plaintext import require_tls
 from tests.node.single import create
 from tests.server.http.conftest import running
@@ -25,9 +25,9 @@ PROBES = {"ruok", "isro", "is_read_only"}
 @asynccontextmanager
 async def serving(office, first=()):
     """A function that returns the status and text of a command, asked as a kubelet asks."""
-    door = HttpDoor(office.single.node, first=first, collector=office.collector)
+    server = HttpServer(office.single.node, first=first, collector=office.collector)
     with socket.create_server(("127.0.0.1", 0)) as sock:
-        await door.start(sock)
+        await server.start(sock)
         url = f"http://127.0.0.1:{sock.getsockname()[1]}/commands/"
         async with aiohttp.ClientSession(headers={"Host": "10.1.2.3:8080"}) as client:
 
@@ -37,7 +37,7 @@ async def serving(office, first=()):
 
             with running(office.single):
                 yield ask
-        await door.stop()
+        await server.stop()
 
 
 async def test_commands_report_the_facts_of_the_words(tmp_path):

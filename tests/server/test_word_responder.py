@@ -12,7 +12,7 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words import admin_server, collect, machine
-from coord.server.words.desk import ALWAYS, WHILE_SERVING
+from coord.server.words.responder import ALWAYS, WHILE_SERVING
 from tests.node.single import Peer, create, get, put
 from tests.server.office import VERSION, Office
 
@@ -32,13 +32,13 @@ def test_every_word_has_an_answer(office: Office) -> None:
     """What is taken for a word at the door is one at the desk."""
     assert {word.encode() for word in {*ALWAYS, *WHILE_SERVING}} == FOUR_LETTER_WORDS
     for word in FOUR_LETTER_WORDS:
-        assert office.desk.answer(word)
+        assert office.responder.answer(word)
 
 
 @pytest.mark.parametrize("word", [b"boom", b"\xff\xfe\x00\x01", b"MNTR", b""])
 def test_what_is_no_word_is_not_answered(office: Office, word: bytes) -> None:
     """It is not echoed either."""
-    assert office.desk.answer(word) is None
+    assert office.responder.answer(word) is None
 
 
 def test_a_word_that_is_not_allowed_is_refused_by_name(tmp_path: Path) -> None:
@@ -235,7 +235,7 @@ def test_stat_makes_one_pass_in_each_step(office: Office, monkeypatch: pytest.Mo
     facts_of = collect._facts_of
     monkeypatch.setattr(collect, "_facts_of", lambda *it: seen.append(it) or facts_of(*it))
 
-    answer = office.desk.answer(b"stat")
+    answer = office.responder.answer(b"stat")
 
     assert callable(answer)
     assert not seen

@@ -20,7 +20,7 @@ Answer = Callable[["Collector"], str | Format]
 """A listing collects its facts and leaves formatting them for a second step."""
 
 
-class WordDesk:
+class WordResponder:
     """Answers four-letter words about one node."""
 
     def __init__(self, collector: Collector, allowed: Collection[str]) -> None:

@@ -100,7 +100,7 @@ async def house() -> AsyncIterator[House]:
     made.listener.abort_all()
 
 
-async def test_the_native_hello_opens_the_native_door(house: House) -> None:
+async def test_the_native_hello_selects_the_native_protocol(house: House) -> None:
     """Its codec, and whatever follows."""
     _, writer = await house.says(NATIVE)
     await _until(lambda: bool(house.connections))
@@ -111,7 +111,7 @@ async def test_the_native_hello_opens_the_native_door(house: House) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 4, 20])
-async def test_a_zookeeper_handshake_opens_its_door(house: House, cut: int) -> None:
+async def test_a_zookeeper_handshake_selects_its_protocol(house: House, cut: int) -> None:
     """However it is cut; the requests behind it come through the same codec."""
     stream = jute.handshake() + jute.request(1, 11, b"")
     reader, writer = await house.says(stream[:cut], stream[cut:])
