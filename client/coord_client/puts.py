@@ -47,8 +47,8 @@ async def commit_with_puts(multi: rq.Multi, acl: tuple[Acl, ...], write: Send, r
         try:
             reply = await write(rq.Multi(tuple(step for steps in plan for step in steps)))
         except TransactionError as error:
-            fact = _wrong_guess(multi, plan, error)
-            if fact is None or rejections[fact[0]] == RACES_MAX:
+            correction = _wrong_guess(multi, plan, error)
+            if correction is None or rejections[correction[0]] == RACES_MAX:
                 raise _renumbered(error, plan) from None
         else:
             # The stat comes last in the result of both a set and a create.
@@ -58,7 +58,7 @@ async def commit_with_puts(multi: rq.Multi, acl: tuple[Acl, ...], write: Send, r
                 for operation, own in results
             )
             return reply._replace(body=tuple(body))
-        path, exists[path] = fact
+        path, exists[path] = correction
         rejections[path] += 1
         to_read.pop(path, None)
         reads = (read(rq.Exists(each, False, ReadLevel.LINEARIZABLE)) for each in to_read)

@@ -243,8 +243,8 @@ class Application:
         listener = self._make_listener(node, transport)
         starting = listener.start(client, self._acceptors.get("client"))
         await _listening(starting, config.node.client, "client")
-        facts = {"version": coord.__version__, "compiled": is_compiled()}
-        log.info("serving", extra={"client": config.node.client, **facts})
+        fields = {"version": coord.__version__, "compiled": is_compiled()}
+        log.info("serving", extra={"client": config.node.client, **fields})
         http_server = await http_listener.start(config, node, listener, http, self._tls)
         self._watch_readiness(loop, node)
         watchdog = LoopWatchdog(http, self._make_responder, self._notifier)

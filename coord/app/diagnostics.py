@@ -58,7 +58,7 @@ def attach(config: Config, node: Node, listener: ClientListener) -> None:
         "connections_configured": config.plain["limits.connections_max"],
     }
 
-    def facts() -> dict[str, Any]:
+    def process_info() -> dict[str, Any]:
         usage = {
             "connections": [listener.connections, limits.connections_max],
             "quota": [node.store.machine.data_bytes, config.storage.quota_bytes],
@@ -72,5 +72,5 @@ def attach(config: Config, node: Node, listener: ClientListener) -> None:
             mode = stat.S_IMODE(config.node.dir.stat().st_mode)
         return {**fixed, "usage": usage, "open_files": files, "directory_mode": mode}
 
-    node.inspector.process_facts = facts
+    node.inspector.process_facts = process_info
     node.inspector.refused_connections = lambda: listener.refused

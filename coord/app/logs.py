@@ -25,7 +25,7 @@ FLOOD_LINES: Final = 10
 FLOOD_WINDOW_S: Final = 10.0
 
 
-def facts_of(record: logging.LogRecord) -> dict[str, Any]:
+def fields_of(record: logging.LogRecord) -> dict[str, Any]:
     """What was given as ``extra``."""
     return {key: value for key, value in vars(record).items() if key not in _STANDARD}
 
@@ -50,7 +50,7 @@ class JsonFormatter(logging.Formatter):
             "node": self._node,
             "logger": record.name,
             "event": record.getMessage(),
-            **facts_of(record),
+            **fields_of(record),
         }
         if record.exc_info:
             line["exception"] = "".join(traceback.format_exception(*record.exc_info))
@@ -68,12 +68,12 @@ class ConsoleFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """The line, and a traceback below it if there is one."""
         level = f"{record.levelname.lower():<8}"
-        facts = " ".join(f"{key}={_shown(value)}" for key, value in facts_of(record).items())
+        fields = " ".join(f"{key}={_shown(value)}" for key, value in fields_of(record).items())
         event = record.getMessage()
         if self._colour:
             level = f"\x1b[{_COLOURS[record.levelname]}m{level}\x1b[0m"
-        if facts:
-            event = f"{event:<{_EVENT_WIDTH}} {facts}"
+        if fields:
+            event = f"{event:<{_EVENT_WIDTH}} {fields}"
         line = f"{_time_of(record)} {level} node-{self._node} {printable(event)}"
         if record.exc_info:
             trace = "".join(traceback.format_exception(*record.exc_info)).rstrip()

@@ -69,13 +69,13 @@ class RevocationFiles:
 
     def _log(self, lists: list[revocation.RevocationList], cas: Sequence[x509.Certificate]) -> None:
         for each in lists:
-            facts = {"issuer": each.issuer.rfc4514_string()}
+            fields = {"issuer": each.issuer.rfc4514_string()}
             if not revocation.cas_named_in(each, cas):
                 log.warning(
-                    "a revocation list is from a CA that this server does not know", extra=facts
+                    "a revocation list is from a CA that this server does not know", extra=fields
                 )
             if each.next_update_utc and each.next_update_utc.timestamp() < time.time():
-                log.warning("a revocation list is out of date, but still applies", extra=facts)
+                log.warning("a revocation list is out of date, but still applies", extra=fields)
         if count := self.revoked.withdrawn:
             log.warning("a CA's new list drops earlier revocations", extra={"dropped": count})
         for text in self._warnings():

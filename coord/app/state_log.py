@@ -62,18 +62,18 @@ class _Problem:
     since_ms: int | None = None
     logged_cause: str = ""
 
-    def update(self, now_ms: int, cause: str, patience_ms: int = 0, **facts: Any) -> None:
+    def update(self, now_ms: int, cause: str, patience_ms: int = 0, **fields: Any) -> None:
         """``cause`` is empty while there is no problem."""
         if not cause:
             if self.logged_cause and self.since_ms is not None:
-                log.info(self.ends, extra={**facts, "duration_ms": now_ms - self.since_ms})
+                log.info(self.ends, extra={**fields, "duration_ms": now_ms - self.since_ms})
             self.forget()
             return
         if self.since_ms is None:
             self.since_ms = now_ms
         if not self.logged_cause and now_ms - self.since_ms >= patience_ms:
             self.logged_cause = cause
-            log.log(self.level, self.begins, extra={**facts, "cause": cause})
+            log.log(self.level, self.begins, extra={**fields, "cause": cause})
 
     def forget(self) -> None:
         self.since_ms, self.logged_cause = None, ""
@@ -197,8 +197,8 @@ class _ClusterLog:
             if (members := _describe(self._membership)) != previous:
                 log.info("membership changed", extra={"members": members, "previous": previous})
         if (level := node.store.machine.feature_level) != self._level:
-            facts = {"feature_level": level, "previous": self._level}
-            log.info("feature level changed", extra=facts)
+            fields = {"feature_level": level, "previous": self._level}
+            log.info("feature level changed", extra=fields)
             self._level = level
 
     def _check_peers(self, now_ms: int) -> None:
@@ -246,14 +246,14 @@ class _ClusterLog:
             return
         if (term, leader) != self._leadership:
             role = "leader" if leader == node.id else "follower"
-            facts: dict[str, Any] = {"leader": leader, "term": term, "role": role}
+            fields: dict[str, Any] = {"leader": leader, "term": term, "role": role}
             reason = leaders.START
             if previous := self._leadership[1]:
                 if node.leaders.kept[-1].term != term:
                     return  # The driver has yet to record the reason.
                 reason = node.leaders.kept[-1].reason
-                facts |= {"previous": previous, "leaderless_ms": now_ms - self._leader_seen_ms}
-            log.info("leader elected", extra={**facts, "cause": _LEADER_CHANGES[reason]})
+                fields |= {"previous": previous, "leaderless_ms": now_ms - self._leader_seen_ms}
+            log.info("leader elected", extra={**fields, "cause": _LEADER_CHANGES[reason]})
             self._leadership = (term, leader)
             if not self._quorum.logged_cause:
                 self._quorum.forget()  # The new leader has had no time to confirm heartbeats.
@@ -346,11 +346,11 @@ class _StorageLog:
         node = self._node
         taken, installed = node.housekeeping.snapshots_taken, node.driver.snapshots.installed
         if newest := node.store.snapshots.newest():
-            facts = {"revision": newest.index, "bytes": newest.length}
+            fields = {"revision": newest.index, "bytes": newest.length}
             if taken != self._taken:
-                log.info("snapshot taken", extra=facts)
+                log.info("snapshot taken", extra=fields)
             if installed != self._installed:
-                log.info("snapshot from the leader installed", extra=facts)
+                log.info("snapshot from the leader installed", extra=fields)
         self._taken, self._installed = taken, installed
         self._failure.update(now_ms, node.housekeeping.last_error or "")
 
@@ -384,7 +384,7 @@ class _SessionLog:
                 continue
             if ended["reason"]["kind"] == "expired":
                 count -= 1
-                facts = {key: ended[key] for key in ("client", "address", "timeout_ms")}
-                log.info("session expired", extra={"session": f"{session:#x}", **facts})
+                fields = {key: ended[key] for key in ("client", "address", "timeout_ms")}
+                log.info("session expired", extra={"session": f"{session:#x}", **fields})
         if count > 0:
             log.warning("sessions expired", extra={"count": count})

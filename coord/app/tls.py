@@ -282,8 +282,8 @@ class ServerTls:
             if not number % CHECKED_AT_ONCE:
                 await asyncio.sleep(0)
         for subject, count in closed.items():
-            facts = {"listener": listener, "subject": subject, "connections": count}
-            log.warning("closed the connections of a revoked certificate", extra=facts)
+            fields = {"listener": listener, "subject": subject, "connections": count}
+            log.warning("closed the connections of a revoked certificate", extra=fields)
 
     def _load_if_changed(self) -> Credentials | None:
         if tls_files(self._config).contents() == self._credentials.contents:

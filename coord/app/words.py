@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import coord
 from coord.model.limits import TICK_MS
 from coord.server.words.collect import Collector
-from coord.server.words.facts import SettingsFacts
+from coord.server.words.info import SettingsInfo
 from coord.server.words.responder import WordResponder
 
 if TYPE_CHECKING:
@@ -37,9 +37,9 @@ def version_line() -> str:
     return f"{ZOOKEEPER_VERSION}-coord-{coord.__version__}, built on {made:%Y-%m-%d %H:%M} UTC"
 
 
-def settings_of(config: Config) -> SettingsFacts:
+def settings_of(config: Config) -> SettingsInfo:
     """What ``conf`` shows, but for the members."""
-    return SettingsFacts(
+    return SettingsInfo(
         client_port=_port(config.node.client),
         data_dir=str(config.node.dir),
         tick_ms=TICK_MS,

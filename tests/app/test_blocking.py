@@ -30,10 +30,10 @@ def piped():
     os.close(sink)
 
 
-def warn(handler, message, **facts):
+def warn(handler, message, **fields):
     """Pass a warning to the handler."""
     level = {"levelno": logging.WARNING, "levelname": "WARNING"}
-    handler.handle(logging.makeLogRecord({"msg": message, **level, **facts}))
+    handler.handle(logging.makeLogRecord({"msg": message, **level, **fields}))
 
 
 def test_an_unread_log_drops_lines_and_says_how_many(piped):

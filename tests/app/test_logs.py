@@ -30,7 +30,7 @@ def written(form: str, level: str = "info") -> tuple[logging.Logger, io.StringIO
     return logging.getLogger("coord.test"), stream
 
 
-def test_a_json_line_holds_event_and_facts() -> None:
+def test_a_json_line_holds_event_and_fields() -> None:
     """Every line is an object on its own."""
     log, stream = written("json")
     log.warning("peer %s refused", 3, extra={"reason": "no member", "at": ("h", 1)})
@@ -43,7 +43,7 @@ def test_a_json_line_holds_event_and_facts() -> None:
     assert line["time"].endswith("Z")
 
 
-def test_a_console_line_holds_event_and_facts() -> None:
+def test_a_console_line_holds_event_and_fields() -> None:
     """Values with spaces are quoted, so that pairs can be told apart."""
     log, stream = written("console")
     log.error("peer refused", extra={"peer": 3, "reason": "no member"})

@@ -23,7 +23,7 @@ from coord.model.events import ChangeKind
 from coord.model.text import printable, printable_json
 from coord.server.listener import ClientListener
 from coord.server.words import listings
-from coord.server.words.facts import SessionsFacts, WatchFacts, Watching
+from coord.server.words.info import SessionsInfo, WatchInfo, Watching
 from coord_client import OPEN, Acl, CreateMode, connect
 from coord_client.values import WatchChange
 from tests.node.single import Single
@@ -157,10 +157,10 @@ def test_client_logs_are_escaped(caplog):
 
 def test_four_letter_words_are_escaped():
     """Those that list paths."""
-    watches = WatchFacts((Watching(1, PATH),))
+    watches = WatchInfo((Watching(1, PATH),))
     assert_escaped(listings.wchc(watches))
     assert_escaped(listings.wchp(watches))
-    assert_escaped(listings.dump(SessionsFacts((), None, ((1, (PATH,)),), ())))
+    assert_escaped(listings.dump(SessionsInfo((), None, ((1, (PATH,)),), ())))
 
 
 def test_every_control_character_is_escaped():

@@ -12,8 +12,8 @@ import pytest
 
 from jepsen_lite import cli, history_file, report
 from jepsen_lite.history import NEVER, Fault, History, Op, Outcome
-from jepsen_lite.report.facts import OPS_DRAWN_MAX, Facts
 from jepsen_lite.report.page import page
+from jepsen_lite.report.stats import OPS_DRAWN_MAX, Stats
 from jepsen_lite.wording import label
 
 S = 1_000_000_000
@@ -111,23 +111,23 @@ def test_values_cannot_become_markup() -> None:
 
 def test_gaps_belong_to_faults() -> None:
     """A fault's gap is the longest time without a success that it overlaps."""
-    facts = Facts(_history())
+    stats = Stats(_history())
 
-    killed, paused = facts.spans
+    killed, paused = stats.spans
     assert 2.4 < killed.gap_s < 2.6
     assert paused.gap_s == pytest.approx(0.1, abs=0.01)
-    assert facts.longest_gap_s == killed.gap_s
+    assert stats.longest_gap_s == killed.gap_s
 
 
 def test_rates_add_up() -> None:
     """What the buckets hold is what ended."""
     history = _history()
-    facts = Facts(history)
-    width_s = facts.length_s / len(facts.buckets)
+    stats = Stats(history)
+    width_s = stats.length_s / len(stats.buckets)
 
-    shown = sum(bucket.rates["ok"] * width_s for bucket in facts.buckets)
+    shown = sum(bucket.rates["ok"] * width_s for bucket in stats.buckets)
     assert shown == pytest.approx(sum(op.is_ok for op in history.ops))
-    assert {bucket.p50_ms for bucket in facts.buckets if bucket.p50_ms} >= {5.0}
+    assert {bucket.p50_ms for bucket in stats.buckets if bucket.p50_ms} >= {5.0}
 
 
 def test_offending_operations_are_always_drawn() -> None:
@@ -136,7 +136,7 @@ def test_offending_operations_are_always_drawn() -> None:
     for at in range(3 * OPS_DRAWN_MAX):
         history.add(Op(at % 9, "read", "x", None, at * 100, at * 100 + 50, Outcome.OK, 1))
 
-    data = Facts(history).drawn({777, 31_234})
+    data = Stats(history).drawn({777, 31_234})
 
     drawn = {op[4] for op in data["ops"]}
     assert {776, 777, 778, 31_234} <= drawn
@@ -200,6 +200,6 @@ def test_errors_that_differ_in_numbers_are_one_and_notes_take_no_time() -> None:
         history.add(Op(1, "read", "x", None, number, NEVER, error=f"NoNode: /a/{number}"))
     history.add(Op(1, "event", "x", None, 5, 5, Outcome.OK))
     history.add(Op(1, "read", "x", None, 0, 3_000_000, Outcome.OK))
-    facts = Facts(history)
-    assert facts.errors() == [("NoNode: /a/…", 20)]
-    assert {bucket.p50_ms for bucket in facts.buckets} == {None, 3.0}
+    stats = Stats(history)
+    assert stats.errors() == [("NoNode: /a/…", 20)]
+    assert {bucket.p50_ms for bucket in stats.buckets} == {None, 3.0}

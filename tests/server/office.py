@@ -8,12 +8,12 @@ from typing import Any, cast
 
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words.collect import Collector
-from coord.server.words.facts import SettingsFacts
+from coord.server.words.info import SettingsInfo
 from coord.server.words.responder import WordResponder
 from tests.node.single import Single
 
 VERSION = "3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC"
-SETTINGS = SettingsFacts(
+SETTINGS = SettingsInfo(
     client_port=2181,
     data_dir="/var/lib/coord",
     tick_ms=20,

@@ -9,22 +9,22 @@ import pytest
 
 from coord.model.limits import MIB
 from coord.server.words import listings, render
-from coord.server.words.facts import (
-    ConnectionFacts,
+from coord.server.words.info import (
+    ConnectionInfo,
     Deadline,
-    DirectoryFacts,
+    DirectoryInfo,
     Latency,
-    MonitorFacts,
-    QuorumFacts,
-    ServerFacts,
-    SessionsFacts,
+    MonitorInfo,
+    QuorumInfo,
+    ServerInfo,
+    SessionsInfo,
     WatchCounts,
-    WatchFacts,
+    WatchInfo,
     Watching,
 )
 from tests.server.office import SETTINGS, VERSION
 
-FOLLOWER = ServerFacts(
+FOLLOWER = ServerInfo(
     version=VERSION,
     mode="follower",
     latency=Latency(0, 4.285714, 14),
@@ -36,7 +36,7 @@ FOLLOWER = ServerFacts(
     nodes=11,
 )
 LEADER = replace(FOLLOWER, mode="leader")
-CLIENT = ConnectionFacts(
+CLIENT = ConnectionInfo(
     address="127.0.0.1:33110",
     is_read=True,
     is_congested=False,
@@ -53,8 +53,8 @@ CLIENT = ConnectionFacts(
     last_latency_ms=1,
     latency=Latency(0, 4.9, 9),
 )
-STRANGER = ConnectionFacts("127.0.0.1:33174", False, True, 5, 1, 0)
-MONITORED = MonitorFacts(
+STRANGER = ConnectionInfo("127.0.0.1:33174", False, True, 5, 1, 0)
+MONITORED = MonitorInfo(
     server=LEADER,
     ephemerals=3,
     sessions=4,
@@ -67,7 +67,7 @@ MONITORED = MonitorFacts(
     snapshots=1,
     entries_applied=12,
     connections_refused=7,
-    quorum=QuorumFacts(learners=3, synced_followers=2, synced_observers=1),
+    quorum=QuorumInfo(learners=3, synced_followers=2, synced_observers=1),
 )
 SERVER_LINES = """\
 Latency min/avg/max: 0/4.2857/14
@@ -96,20 +96,20 @@ def test_a_leader_adds_the_sizes_of_its_proposals() -> None:
 
 def test_a_read_only_server_says_so_in_its_second_line() -> None:
     """In ``stat`` too."""
-    facts = replace(FOLLOWER, mode="read-only")
+    info = replace(FOLLOWER, mode="read-only")
 
-    assert render.srvr(facts) == (
+    assert render.srvr(info) == (
         f"Zookeeper version: {VERSION}\nREAD-ONLY mode; serving only read-only clients\n"
         f"{SERVER_LINES}Mode: read-only\nNode count: 11\n"
     )
-    assert "READ-ONLY mode; serving only read-only clients\nClients:\n" in render.stat(facts, [])
+    assert "READ-ONLY mode; serving only read-only clients\nClients:\n" in render.stat(info, [])
 
 
 def test_a_latency_of_nothing_is_a_decimal() -> None:
     """Readers expect one, whatever was measured."""
-    facts = replace(FOLLOWER, latency=Latency(0, 0.0, 0))
+    info = replace(FOLLOWER, latency=Latency(0, 0.0, 0))
 
-    assert "Latency min/avg/max: 0/0.0/0\n" in render.srvr(facts)
+    assert "Latency min/avg/max: 0/0.0/0\n" in render.srvr(info)
 
 
 def test_stat_lists_the_clients_after_the_version() -> None:
@@ -218,13 +218,13 @@ WATCHING = (
 
 def test_wchc_and_wchp_are_the_same_list_both_ways_round() -> None:
     """Each path of a session stands once, however often it is watched."""
-    assert listings.wchc(WatchFacts(WATCHING)) == "0x2a\n\t/app\n\t/\n0x2b\n\t/app\n\n"
-    assert listings.wchp(WatchFacts(WATCHING)) == "/app\n\t0x2a\n\t0x2b\n/\n\t0x2a\n\n"
-    assert listings.wchc(WatchFacts(())) == "\n"
-    assert listings.wchp(WatchFacts(WATCHING[:1], 3)) == "/app\n\t0x2a\n(3 left out)\n\n"
+    assert listings.wchc(WatchInfo(WATCHING)) == "0x2a\n\t/app\n\t/\n0x2b\n\t/app\n\n"
+    assert listings.wchp(WatchInfo(WATCHING)) == "/app\n\t0x2a\n\t0x2b\n/\n\t0x2a\n\n"
+    assert listings.wchc(WatchInfo(())) == "\n"
+    assert listings.wchp(WatchInfo(WATCHING[:1], 3)) == "/app\n\t0x2a\n(3 left out)\n\n"
 
 
-SESSIONS = SessionsFacts(
+SESSIONS = SessionsInfo(
     sessions=((0x2A, 10_000), (0x2B, 4_000)),
     deadlines=None,
     ephemerals=((0x2A, ("/app/a", "/app/b")),),
@@ -274,14 +274,14 @@ def test_a_listing_ends_at_a_bound_and_says_so() -> None:
     assert listings.bounded(["aa", "bbb", "c"], 6) == "aa\n(2 left out)\n"
 
     paths = (f"/{'x' * 500}{number}" for number in range(5_000))
-    many = listings.wchp(WatchFacts(tuple(Watching(1, path) for path in paths)))
+    many = listings.wchp(WatchInfo(tuple(Watching(1, path) for path in paths)))
     assert len(many) <= MIB + 100
     assert many.endswith(" left out)\n\n")
 
 
 def test_conf_names_settings_as_zookeeper_does() -> None:
     """The last line, the version of the membership, is not ended."""
-    assert render.conf(SETTINGS, DirectoryFacts(70_000, 4_000)) == (
+    assert render.conf(SETTINGS, DirectoryInfo(70_000, 4_000)) == (
         "clientPort=2181\n"
         "secureClientPort=-1\n"
         "dataDir=/var/lib/coord\n"
@@ -311,9 +311,7 @@ def test_envi_and_dirs() -> None:
     assert render.envi([("zookeeper.version", VERSION), ("os.name", "Linux")]) == (
         f"Environment:\nzookeeper.version={VERSION}\nos.name=Linux\n"
     )
-    assert render.dirs(DirectoryFacts(70_000, 4_000)) == (
-        "datadir_size: 70000\nlogdir_size: 4000\n"
-    )
+    assert render.dirs(DirectoryInfo(70_000, 4_000)) == ("datadir_size: 70000\nlogdir_size: 4000\n")
 
 
 @pytest.mark.parametrize(

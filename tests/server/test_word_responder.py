@@ -232,8 +232,8 @@ def test_stat_makes_one_pass_in_each_step(office: Office, monkeypatch: pytest.Mo
     """The totals come first, and the clients second."""
     office.single.client()
     seen: list[Any] = []
-    facts_of = collect._facts_of
-    monkeypatch.setattr(collect, "_facts_of", lambda *it: seen.append(it) or facts_of(*it))
+    info_of = collect._info_of
+    monkeypatch.setattr(collect, "_info_of", lambda *it: seen.append(it) or info_of(*it))
 
     answer = office.responder.answer(b"stat")
 

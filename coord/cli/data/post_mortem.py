@@ -19,7 +19,7 @@ def explain_session(session: int, found: dict[str, Any]) -> list[str]:
     """One headline, then one fact per line. A key that is missing makes no line."""
     name = output.session_name(session)
     if found.get("state") == "open":
-        return [f"session {name} is open", *_lines(_open_facts(found))]
+        return [f"session {name} is open", *_lines(_open_fields(found))]
     reason = found.get("reason") or {}
     how = _HOW.get(reason.get("kind", ""), str(reason.get("kind") or "ended"))
     when = output.moment(int(found.get("ended_wall_ms") or 0))
@@ -27,14 +27,14 @@ def explain_session(session: int, found: dict[str, Any]) -> list[str]:
     headline = f"session {name} {how}"
     if when:
         headline += f" at {when}, revision {revision}"
-    return [headline, *_lines(_ended_facts(found, reason))]
+    return [headline, *_lines(_ended_fields(found, reason))]
 
 
-def _lines(facts: Iterator[tuple[str, str]]) -> list[str]:
-    return [f"  {name:<9} {text}" for name, text in facts]
+def _lines(fields: Iterator[tuple[str, str]]) -> list[str]:
+    return [f"  {name:<9} {text}" for name, text in fields]
 
 
-def _open_facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _open_fields(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield from _who(found)
     if found.get("here"):
         yield "attached", "to the server that answered"
@@ -43,7 +43,7 @@ def _open_facts(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "owns", _owned(found)
 
 
-def _ended_facts(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def _ended_fields(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if "last_heard_ms" in reason:
         yield "silent", f"for {output.elapsed(reason['last_heard_ms'])} before it ended"
     yield from _timeout(found)

@@ -13,7 +13,7 @@ from coord.server.words.responder import NOT_SERVING
 
 if TYPE_CHECKING:
     from coord.model.steps import Steps
-    from coord.server.words.facts import ConnectionFacts
+    from coord.server.words.info import ConnectionInfo
 
 TOKENS_AT_ONCE: Final = 500
 _ENCODER: Final = json.JSONEncoder(indent=2, separators=(",", " : "))
@@ -61,53 +61,53 @@ def formatted_in_steps(fields: Mapping[str, Any]) -> Steps[str]:
 
 
 def _server_stats(collector: Collector) -> dict[str, Any]:
-    facts, sizes = collector.server(), collector.directories()
+    info, sizes = collector.server(), collector.directories()
     return {
-        "version": facts.version,
-        "read_only": facts.mode == render.READ_ONLY,
+        "version": info.version,
+        "read_only": info.mode == render.READ_ONLY,
         "server_stats": {
-            "packets_sent": facts.sent,
-            "packets_received": facts.received,
+            "packets_sent": info.sent,
+            "packets_received": info.received,
             "client_response_stats": _NOT_MEASURED,
-            "server_state": facts.mode,
-            "outstanding_requests": facts.outstanding,
-            "min_latency": facts.latency.min,
-            "avg_latency": round(facts.latency.avg, 4),
-            "max_latency": facts.latency.max,
+            "server_state": info.mode,
+            "outstanding_requests": info.outstanding,
+            "min_latency": info.latency.min,
+            "avg_latency": round(info.latency.avg, 4),
+            "max_latency": info.latency.max,
             "data_dir_size": sizes.data_bytes,
             "log_dir_size": sizes.log_bytes,
-            "last_processed_zxid": facts.zxid,
-            "num_alive_client_connections": facts.connections,
+            "last_processed_zxid": info.zxid,
+            "num_alive_client_connections": info.connections,
             "uptime": collector.uptime_ms(),
         },
         "client_response": _NOT_MEASURED,
-        **({"proposal_stats": _NOT_MEASURED} if facts.mode == render.LEADER else {}),
-        "node_count": facts.nodes,
+        **({"proposal_stats": _NOT_MEASURED} if info.mode == render.LEADER else {}),
+        "node_count": info.nodes,
     }
 
 
-def _connection(facts: ConnectionFacts, *, brief: bool) -> dict[str, Any]:
+def _connection(info: ConnectionInfo, *, brief: bool) -> dict[str, Any]:
     row = {
-        "remote_socket_address": facts.address,
-        "interest_ops": render.interest_ops(facts),
-        "outstanding_requests": facts.queued,
-        "packets_received": facts.received,
-        "packets_sent": facts.sent,
+        "remote_socket_address": info.address,
+        "interest_ops": render.interest_ops(info),
+        "outstanding_requests": info.queued,
+        "packets_received": info.received,
+        "packets_sent": info.sent,
     }
     if brief:
         return row
     return row | {
-        "session_id": facts.session,
-        "last_operation": facts.last_operation,
-        "established": facts.established_ms,
-        "session_timeout": facts.timeout_ms,
-        "last_cxid": facts.last_xid,
-        "last_zxid": facts.last_zxid,
-        "last_response_time": facts.last_response_ms,
-        "last_latency": facts.last_latency_ms,
-        "min_latency": facts.latency.min,
-        "avg_latency": int(facts.latency.avg),
-        "max_latency": facts.latency.max,
+        "session_id": info.session,
+        "last_operation": info.last_operation,
+        "established": info.established_ms,
+        "session_timeout": info.timeout_ms,
+        "last_cxid": info.last_xid,
+        "last_zxid": info.last_zxid,
+        "last_response_time": info.last_response_ms,
+        "last_latency": info.last_latency_ms,
+        "min_latency": info.latency.min,
+        "avg_latency": int(info.latency.avg),
+        "max_latency": info.latency.max,
     }
 
 
@@ -116,7 +116,7 @@ def _rows(collector: Collector, *, brief: bool) -> Steps[list[dict[str, Any]]]:
     yield
     clients = collector.clients(brief=brief)
     yield
-    rows = [_connection(facts, brief=brief) for facts in clients.connections]
+    rows = [_connection(info, brief=brief) for info in clients.connections]
     yield
     return rows
 
@@ -131,23 +131,23 @@ def _stats(collector: Collector) -> dict[str, Any]:
 
 
 def _configuration(collector: Collector) -> dict[str, Any]:
-    facts = collector.settings()
+    info = collector.settings()
     return {
-        "client_port": facts.client_port,
-        "data_dir": facts.data_dir,
-        "data_log_dir": facts.data_dir,
-        "tick_time": facts.tick_ms,
-        "max_client_cnxns": facts.connections_per_address_max,
-        "min_session_timeout": facts.session_timeout_ms_min,
-        "max_session_timeout": facts.session_timeout_ms_max,
-        "server_id": facts.node,
+        "client_port": info.client_port,
+        "data_dir": info.data_dir,
+        "data_log_dir": info.data_dir,
+        "tick_time": info.tick_ms,
+        "max_client_cnxns": info.connections_per_address_max,
+        "min_session_timeout": info.session_timeout_ms_min,
+        "max_session_timeout": info.session_timeout_ms_max,
+        "server_id": info.node,
         "client_port_listen_backlog": -1,
     }
 
 
 def _leader(collector: Collector) -> dict[str, Any]:
-    facts = collector.leader()
-    return {"is_leader": facts.is_this_server, "leader_id": facts.id, "leader_ip": facts.host}
+    info = collector.leader()
+    return {"is_leader": info.is_this_server, "leader_id": info.id, "leader_ip": info.host}
 
 
 _SHORT: Final = {

@@ -15,20 +15,20 @@ from coord.model.paths import CONFIG
 from coord.node.access import NodeAccess
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server.words import machine, render
-from coord.server.words.facts import (
+from coord.server.words.info import (
     NO_XID,
-    ClientsFacts,
-    ConnectionFacts,
+    ClientsInfo,
+    ConnectionInfo,
     Deadline,
-    DirectoryFacts,
+    DirectoryInfo,
     Latency,
-    LeaderFacts,
-    MonitorFacts,
-    QuorumFacts,
-    ServerFacts,
-    SessionsFacts,
+    LeaderInfo,
+    MonitorInfo,
+    QuorumInfo,
+    ServerInfo,
+    SessionsInfo,
     WatchCounts,
-    WatchFacts,
+    WatchInfo,
     Watching,
 )
 from coord.server.words.operations import name_of
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.traffic import Latencies
     from coord.node.node import Node
     from coord.server.listener import ClientListener
-    from coord.server.words.facts import SettingsFacts
+    from coord.server.words.info import SettingsInfo
 
 LISTED_MAX: Final = 2_000
 """Connections, sessions, ephemeral nodes or watches in one answer: about 5 ms of work to collect,
@@ -57,7 +57,7 @@ class Collector:
         listener: ClientListener,
         version: str,
         directory: Path,
-        settings: SettingsFacts,
+        settings: SettingsInfo,
     ) -> None:
         self._node = NodeAccess(node)
         self._listener = listener
@@ -112,23 +112,23 @@ class Collector:
         members = self._node.members
         return any(it.id == self._node.id and it.role is not MemberRole.VOTER for it in members)
 
-    def leader(self) -> LeaderFacts:
+    def leader(self) -> LeaderInfo:
         """For the AdminServer's ``leader``."""
         leader = self._node.condition().leader
         if not self._has_quorum():
-            return LeaderFacts(-1, "", is_this_server=False)
+            return LeaderInfo(-1, "", is_this_server=False)
         peer = next((it.peer for it in self._node.members if it.id == leader), "")
-        return LeaderFacts(leader, peer.rpartition(":")[0].strip("[]"), leader == self._node.id)
+        return LeaderInfo(leader, peer.rpartition(":")[0].strip("[]"), leader == self._node.id)
 
     def uptime_ms(self) -> int:
         """For the AdminServer's ``server_stats``."""
         return self._node.statistics().uptime_ms
 
-    def server(self) -> ServerFacts:
+    def server(self) -> ServerInfo:
         """For ``srvr`` and ``stat``."""
         return self._server(self._node.tree_counts().nodes)
 
-    def _server(self, nodes: int) -> ServerFacts:
+    def _server(self, nodes: int) -> ServerInfo:
         gateway = self._node.gateway
         (received, sent), outstanding = gateway.traffic.totals(()), 0
         for conn in gateway.connections:  # One pass without calls, because there can be 10,000.
@@ -137,7 +137,7 @@ class Collector:
             sent += traffic.sent
             if conn.in_flight or conn.waiting:
                 outstanding += conn.backlog
-        return ServerFacts(
+        return ServerInfo(
             version=self._version,
             mode=self.mode(),
             latency=_latency(gateway.traffic.latencies),
@@ -149,12 +149,12 @@ class Collector:
             nodes=nodes,
         )
 
-    def monitor(self) -> MonitorFacts:
+    def monitor(self) -> MonitorInfo:
         """For ``mntr``."""
         node = self._node
         counts, status = node.tree_counts(), node.statistics()
         voters = [m for m in node.members if m.role is MemberRole.VOTER]
-        return MonitorFacts(
+        return MonitorInfo(
             server=self._server(counts.nodes),
             ephemerals=counts.ephemerals,
             sessions=len(node.sessions),
@@ -170,12 +170,12 @@ class Collector:
             quorum=self._quorum(),
         )
 
-    def _quorum(self) -> QuorumFacts | None:
+    def _quorum(self) -> QuorumInfo | None:
         if self._node.condition().leader != self._node.id or self.mode() != render.LEADER:
             return None
         others = self._node.followers()
         synced = [it for it in others if it.recently_active and it.caught_up]
-        return QuorumFacts(
+        return QuorumInfo(
             learners=sum(it.recently_active for it in others),
             synced_followers=sum(not it.is_learner for it in synced),
             synced_observers=sum(it.is_learner for it in synced),
@@ -183,14 +183,14 @@ class Collector:
 
     # --- settings and machine -------------------------------------------------------------------
 
-    def settings(self) -> SettingsFacts:
+    def settings(self) -> SettingsInfo:
         """For ``conf``, with the members as /zookeeper/config lists them."""
         found = self._node.reader.get(CONFIG)
         # The super user may have written anything there.
         lines = found[0].decode(errors="replace").splitlines() if found else []
         return replace(self._settings, is_observer=self._is_observer(), membership=tuple(lines))
 
-    def directories(self) -> DirectoryFacts:
+    def directories(self) -> DirectoryInfo:
         """For ``conf`` and ``dirs``."""
         return machine.directory_sizes(self._directory)
 
@@ -200,20 +200,20 @@ class Collector:
 
     # --- connections, sessions, watches ---------------------------------------------------------
 
-    def clients(self, *, brief: bool) -> ClientsFacts:
+    def clients(self, *, brief: bool) -> ClientsInfo:
         """For ``stat`` (brief: without the facts of the session) and ``cons``."""
         connections = self._node.gateway.connections
-        listed = tuple([_facts_of(conn, brief) for conn in islice(connections, LISTED_MAX)])
-        return ClientsFacts(listed, len(connections) - len(listed))
+        listed = tuple([_info_of(conn, brief) for conn in islice(connections, LISTED_MAX)])
+        return ClientsInfo(listed, len(connections) - len(listed))
 
-    def sessions(self) -> SessionsFacts:
+    def sessions(self) -> SessionsInfo:
         """For ``dump``."""
         sessions, open_now = self._node.sessions, self._node.gateway.connections
         rows = list(islice(sessions.values(), LISTED_MAX))
         connections = list(islice(open_now, LISTED_MAX))
         now_ms = self._node.clock.wall_ms()
         unread = max(0, sum([row.ephemerals for row in rows]) - LISTED_MAX)
-        return SessionsFacts(
+        return SessionsInfo(
             sessions=tuple(sorted((row.id, row.timeout_ms) for row in rows)),
             deadlines=self._deadlines(),
             ephemerals=self._ephemerals(row.id for row in rows if row.ephemerals),
@@ -254,7 +254,7 @@ class Collector:
         """For ``wchs``."""
         return WatchCounts(*self._node.registry.counts())
 
-    def watching(self) -> WatchFacts:
+    def watching(self) -> WatchInfo:
         """For ``wchc`` and ``wchp``."""
         registry = self._node.registry
         pairs = (
@@ -266,7 +266,7 @@ class Collector:
         more = len(listed) == LISTED_MAX
         visible = set(self._visible(list(dict.fromkeys([it.path for it in listed]))))
         shown = tuple(it for it in listed if it.path in visible)
-        return WatchFacts(shown, max(0, (registry.total() if more else len(listed)) - len(shown)))
+        return WatchInfo(shown, max(0, (registry.total() if more else len(listed)) - len(shown)))
 
     # --- resets ---------------------------------------------------------------------------------
 
@@ -285,14 +285,14 @@ def _latency(measured: Latencies) -> Latency:
     return Latency(measured.min, measured.average, measured.max)
 
 
-def _facts_of(conn: Connection, brief: bool) -> ConnectionFacts:
+def _info_of(conn: Connection, brief: bool) -> ConnectionInfo:
     """Positional arguments, because keywords are slower and a listing has thousands of these."""
     traffic = conn.traffic
     is_congested = conn.pause_reasons != 0 and conn.is_congested
     head = conn.address, not conn.paused, is_congested, conn.backlog, traffic.received, traffic.sent
     if brief:
-        return ConnectionFacts(*head)
-    return ConnectionFacts(
+        return ConnectionInfo(*head)
+    return ConnectionInfo(
         *head,
         conn.session,
         name_of(traffic.last_request),

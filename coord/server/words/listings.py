@@ -16,7 +16,7 @@ from coord.model.limits import MIB
 from coord.model.text import printable
 
 if TYPE_CHECKING:
-    from coord.server.words.facts import Deadline, SessionsFacts, WatchCounts, WatchFacts
+    from coord.server.words.info import Deadline, SessionsInfo, WatchCounts, WatchInfo
 
 LISTING_BYTES_MAX: Final = 1 * MIB
 DEADLINE_STEP_MS: Final = 2_000
@@ -61,14 +61,14 @@ def wchs(counts: WatchCounts) -> str:
     )
 
 
-def wchc(facts: WatchFacts) -> str:
+def wchc(info: WatchInfo) -> str:
     """Watched paths by session."""
-    return _grouped([(f"{it.session:#x}", it.path) for it in facts.watching], facts.left_out)
+    return _grouped([(f"{it.session:#x}", it.path) for it in info.watching], info.left_out)
 
 
-def wchp(facts: WatchFacts) -> str:
+def wchp(info: WatchInfo) -> str:
     """Watching sessions by path."""
-    return _grouped([(it.path, f"{it.session:#x}") for it in facts.watching], facts.left_out)
+    return _grouped([(it.path, f"{it.session:#x}") for it in info.watching], info.left_out)
 
 
 def _grouped(pairs: Sequence[tuple[str, str]], left_out: int) -> str:
@@ -84,27 +84,27 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
         yield from (f"\t{member}" for member in members)
 
 
-def dump(facts: SessionsFacts) -> str:
+def dump(info: SessionsInfo) -> str:
     """Sessions, their ephemeral nodes, and connections."""
-    return bounded(_dump_lines(facts))
+    return bounded(_dump_lines(info))
 
 
-def _dump_lines(facts: SessionsFacts) -> Iterator[str]:
+def _dump_lines(info: SessionsInfo) -> Iterator[str]:
     yield "SessionTracker dump:"
-    if facts.deadlines is None:
-        yield f"Global Sessions({len(facts.sessions)}):"
-        for session, timeout_ms in facts.sessions:
+    if info.deadlines is None:
+        yield f"Global Sessions({len(info.sessions)}):"
+        for session, timeout_ms in info.sessions:
             yield f"{session:#x}\t{timeout_ms}ms"
     else:
-        yield from _sets("Session", facts.deadlines)
+        yield from _sets("Session", info.deadlines)
     yield "ephemeral nodes dump:"
-    yield f"Sessions with Ephemerals ({len(facts.ephemerals)}):"
-    for session, paths in facts.ephemerals:
+    yield f"Sessions with Ephemerals ({len(info.ephemerals)}):"
+    for session, paths in info.ephemerals:
         yield f"{session:#x}:"
         yield from (f"\t{path}" for path in paths)
     yield "Connections dump:"
-    yield from _sets("Connections", facts.connections)
-    yield from missing(facts.left_out)
+    yield from _sets("Connections", info.connections)
+    yield from missing(info.left_out)
 
 
 def _sets(title: str, deadlines: Iterable[Deadline]) -> Iterator[str]:

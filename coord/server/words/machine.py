@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from coord.server.words.facts import DirectoryFacts
+from coord.server.words.info import DirectoryInfo
 
 LOG_DIRECTORY: Final = "log"
 _OPEN_DESCRIPTORS: Final = Path("/proc/self/fd")
@@ -68,7 +68,7 @@ def descriptors_max() -> int | None:
     return None if soft == resource.RLIM_INFINITY else soft
 
 
-def directory_sizes(directory: Path) -> DirectoryFacts:
+def directory_sizes(directory: Path) -> DirectoryInfo:
     """Lengths of a data directory's files. One that goes meanwhile is not counted."""
     sizes = {True: 0, False: 0}
     for place, _, names in os.walk(directory):
@@ -78,4 +78,4 @@ def directory_sizes(directory: Path) -> DirectoryFacts:
                 sizes[is_log] += Path(place, name).lstat().st_size
             except OSError:
                 continue
-    return DirectoryFacts(sizes[False], sizes[True])
+    return DirectoryInfo(sizes[False], sizes[True])

@@ -9,14 +9,14 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from coord.server.words.facts import (
-        ConnectionFacts,
-        DirectoryFacts,
+    from coord.server.words.info import (
+        ConnectionInfo,
+        DirectoryInfo,
         Latency,
-        MonitorFacts,
-        QuorumFacts,
-        ServerFacts,
-        SettingsFacts,
+        MonitorInfo,
+        QuorumInfo,
+        ServerInfo,
+        SettingsInfo,
     )
 
 READ_ONLY: Final = "read-only"
@@ -39,33 +39,33 @@ _UNKNOWN_PROPOSAL_SIZES: Final = "-1/-1/-1"
 """What ZooKeeper says before its first proposal; proposals are not measured here."""
 
 
-def srvr(facts: ServerFacts) -> str:
+def srvr(info: ServerInfo) -> str:
     """Eight lines about the server; nine from a leader."""
-    return "".join(f"{line}\n" for line in (*_heading(facts), *_server_lines(facts)))
+    return "".join(f"{line}\n" for line in (*_heading(info), *_server_lines(info)))
 
 
-def stat(facts: ServerFacts, clients: Iterable[str]) -> str:
+def stat(info: ServerInfo, clients: Iterable[str]) -> str:
     """``srvr`` with the clients (lines of :func:`connection`) in between."""
-    lines = (*_heading(facts), "Clients:", *clients, "", *_server_lines(facts))
+    lines = (*_heading(info), "Clients:", *clients, "", *_server_lines(info))
     return "".join(f"{line}\n" for line in lines)
 
 
-def _heading(facts: ServerFacts) -> Iterator[str]:
-    yield f"Zookeeper version: {facts.version}"
-    if facts.mode == READ_ONLY:
+def _heading(info: ServerInfo) -> Iterator[str]:
+    yield f"Zookeeper version: {info.version}"
+    if info.mode == READ_ONLY:
         yield "READ-ONLY mode; serving only read-only clients"
 
 
-def _server_lines(facts: ServerFacts) -> Iterator[str]:
-    yield f"Latency min/avg/max: {_latency(facts.latency)}"
-    yield f"Received: {facts.received}"
-    yield f"Sent: {facts.sent}"
-    yield f"Connections: {facts.connections}"
-    yield f"Outstanding: {facts.outstanding}"
-    yield f"Zxid: {facts.zxid:#x}"
-    yield f"Mode: {facts.mode}"
-    yield f"Node count: {facts.nodes}"
-    if facts.mode == LEADER:
+def _server_lines(info: ServerInfo) -> Iterator[str]:
+    yield f"Latency min/avg/max: {_latency(info.latency)}"
+    yield f"Received: {info.received}"
+    yield f"Sent: {info.sent}"
+    yield f"Connections: {info.connections}"
+    yield f"Outstanding: {info.outstanding}"
+    yield f"Zxid: {info.zxid:#x}"
+    yield f"Mode: {info.mode}"
+    yield f"Node count: {info.nodes}"
+    if info.mode == LEADER:
         yield f"Proposal sizes last/min/max: {_UNKNOWN_PROPOSAL_SIZES}"
 
 
@@ -73,110 +73,110 @@ def _latency(latency: Latency) -> str:
     return f"{latency.min}/{round(latency.avg, 4)}/{latency.max}"
 
 
-def interest_ops(facts: ConnectionFacts) -> int:
+def interest_ops(info: ConnectionInfo) -> int:
     """The socket events that the server waits for, as Java's SelectionKey bits."""
-    return _READ * facts.is_read + _WRITE * facts.is_congested
+    return _READ * info.is_read + _WRITE * info.is_congested
 
 
-def connection(facts: ConnectionFacts, *, brief: bool) -> str:
+def connection(info: ConnectionInfo, *, brief: bool) -> str:
     """One client, as ``stat`` (brief) and ``cons`` list it."""
     text = (
-        f" /{facts.address}[{interest_ops(facts):x}]"
-        f"(queued={facts.queued},recved={facts.received},sent={facts.sent}"
+        f" /{info.address}[{interest_ops(info):x}]"
+        f"(queued={info.queued},recved={info.received},sent={info.sent}"
     )
-    if not brief and facts.session:
-        xid = f",lcxid={facts.last_xid:#x}" if facts.last_xid >= 0 else ""
-        latency = facts.latency
+    if not brief and info.session:
+        xid = f",lcxid={info.last_xid:#x}" if info.last_xid >= 0 else ""
+        latency = info.latency
         return (
-            f"{text},sid={facts.session:#x},lop={facts.last_operation}"
-            f",est={facts.established_ms},to={facts.timeout_ms}{xid}"
-            f",lzxid={facts.last_zxid:#x},lresp={facts.last_response_ms}"
-            f",llat={facts.last_latency_ms},minlat={latency.min}"
+            f"{text},sid={info.session:#x},lop={info.last_operation}"
+            f",est={info.established_ms},to={info.timeout_ms}{xid}"
+            f",lzxid={info.last_zxid:#x},lresp={info.last_response_ms}"
+            f",llat={info.last_latency_ms},minlat={latency.min}"
             f",avglat={int(latency.avg)},maxlat={latency.max})"
         )
     return text + ")"
 
 
-def mntr(facts: MonitorFacts) -> str:
+def mntr(info: MonitorInfo) -> str:
     """Names and values, one row each, for monitoring."""
-    return "".join(f"zk_{name}\t{value}\n" for name, value in monitor_rows(facts))
+    return "".join(f"zk_{name}\t{value}\n" for name, value in monitor_rows(info))
 
 
-def monitor_rows(facts: MonitorFacts) -> list[tuple[str, object]]:
+def monitor_rows(info: MonitorInfo) -> list[tuple[str, object]]:
     """The names and values of ``mntr``, without the prefix."""
-    rows = [*_server_rows(facts), *_machine_rows(facts)]
-    if facts.quorum is not None:
-        rows += _quorum_rows(facts.quorum)
+    rows = [*_server_rows(info), *_machine_rows(info)]
+    if info.quorum is not None:
+        rows += _quorum_rows(info.quorum)
     return rows
 
 
-def _server_rows(facts: MonitorFacts) -> Iterator[tuple[str, object]]:
-    server = facts.server
+def _server_rows(info: MonitorInfo) -> Iterator[tuple[str, object]]:
+    server = info.server
     yield "version", server.version
     yield "server_state", server.mode
     if server.mode in _PEER_STATES:
         yield "peer_state", _PEER_STATES[server.mode]
-    yield "ephemerals_count", facts.ephemerals
+    yield "ephemerals_count", info.ephemerals
     yield "num_alive_connections", server.connections
     yield "avg_latency", round(server.latency.avg, 4)
     yield "min_latency", server.latency.min
     yield "max_latency", server.latency.max
     yield "outstanding_requests", server.outstanding
     yield "znode_count", server.nodes
-    yield "global_sessions", facts.sessions
+    yield "global_sessions", info.sessions
     yield "local_sessions", 0
     yield "packets_sent", server.sent
     yield "packets_received", server.received
-    yield "watch_count", facts.watches
-    yield "approximate_data_size", facts.data_bytes
+    yield "watch_count", info.watches
+    yield "approximate_data_size", info.data_bytes
 
 
-def _machine_rows(facts: MonitorFacts) -> Iterator[tuple[str, object]]:
-    if facts.open_descriptors is not None:
-        yield "open_file_descriptor_count", facts.open_descriptors
-    if facts.max_descriptors is not None:
-        yield "max_file_descriptor_count", facts.max_descriptors
-    yield "uptime", facts.uptime_ms
-    if facts.server.mode != STANDALONE:
-        yield "quorum_size", facts.voters
-    yield "snap_count", facts.snapshots
-    yield "commit_count", facts.entries_applied
-    yield "connection_rejected", facts.connections_refused
+def _machine_rows(info: MonitorInfo) -> Iterator[tuple[str, object]]:
+    if info.open_descriptors is not None:
+        yield "open_file_descriptor_count", info.open_descriptors
+    if info.max_descriptors is not None:
+        yield "max_file_descriptor_count", info.max_descriptors
+    yield "uptime", info.uptime_ms
+    if info.server.mode != STANDALONE:
+        yield "quorum_size", info.voters
+    yield "snap_count", info.snapshots
+    yield "commit_count", info.entries_applied
+    yield "connection_rejected", info.connections_refused
 
 
-def _quorum_rows(facts: QuorumFacts) -> Iterator[tuple[str, object]]:
-    yield "learners", facts.learners
-    yield "followers", facts.learners  # The name until ZooKeeper 3.5; dashboards still have it.
-    yield "synced_followers", facts.synced_followers
+def _quorum_rows(info: QuorumInfo) -> Iterator[tuple[str, object]]:
+    yield "learners", info.learners
+    yield "followers", info.learners  # The name until ZooKeeper 3.5; dashboards still have it.
+    yield "synced_followers", info.synced_followers
     yield "synced_non_voting_followers", 0
-    yield "synced_observers", facts.synced_observers
+    yield "synced_observers", info.synced_observers
     yield "pending_syncs", 0
 
 
-def conf(facts: SettingsFacts, sizes: DirectoryFacts) -> str:
+def conf(info: SettingsInfo, sizes: DirectoryInfo) -> str:
     """Settings by ZooKeeper's names."""
     rows: list[tuple[str, object]] = [
-        ("clientPort", facts.client_port),
+        ("clientPort", info.client_port),
         ("secureClientPort", _NO_PORT),
-        ("dataDir", facts.data_dir),
+        ("dataDir", info.data_dir),
         ("dataDirSize", sizes.data_bytes),
-        ("dataLogDir", facts.data_dir),
+        ("dataLogDir", info.data_dir),
         ("dataLogSize", sizes.log_bytes),
-        ("tickTime", facts.tick_ms),
-        ("maxClientCnxns", facts.connections_per_address_max),
-        ("minSessionTimeout", facts.session_timeout_ms_min),
-        ("maxSessionTimeout", facts.session_timeout_ms_max),
+        ("tickTime", info.tick_ms),
+        ("maxClientCnxns", info.connections_per_address_max),
+        ("minSessionTimeout", info.session_timeout_ms_min),
+        ("maxSessionTimeout", info.session_timeout_ms_max),
         ("clientPortListenBacklog", _DEFAULT_BACKLOG),
-        ("serverId", facts.node),
-        ("initLimit", facts.election_ticks_max),
-        ("syncLimit", facts.election_ticks_max),
+        ("serverId", info.node),
+        ("initLimit", info.election_ticks_max),
+        ("syncLimit", info.election_ticks_max),
         ("electionAlg", _FAST_LEADER_ELECTION),
-        ("electionPort", facts.peer_port),
-        ("quorumPort", facts.peer_port),
-        ("peerType", int(facts.is_observer)),
+        ("electionPort", info.peer_port),
+        ("quorumPort", info.peer_port),
+        ("peerType", int(info.is_observer)),
     ]
     lines = [f"{name}={value}" for name, value in rows]
-    return "\n".join([*lines, "membership: ", *facts.membership])
+    return "\n".join([*lines, "membership: ", *info.membership])
 
 
 def envi(rows: Sequence[tuple[str, str]]) -> str:
@@ -184,6 +184,6 @@ def envi(rows: Sequence[tuple[str, str]]) -> str:
     return "".join(f"{line}\n" for line in ("Environment:", *(f"{k}={v}" for k, v in rows)))
 
 
-def dirs(facts: DirectoryFacts) -> str:
+def dirs(info: DirectoryInfo) -> str:
     """Bytes on disk."""
-    return f"datadir_size: {facts.data_bytes}\nlogdir_size: {facts.log_bytes}\n"
+    return f"datadir_size: {info.data_bytes}\nlogdir_size: {info.log_bytes}\n"

@@ -11,7 +11,7 @@ from coord.server.words import listings, machine, render
 
 if TYPE_CHECKING:
     from coord.server.words.collect import Collector
-    from coord.server.words.facts import ClientsFacts, ServerFacts
+    from coord.server.words.info import ClientsInfo, ServerInfo
 
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
 
@@ -80,17 +80,17 @@ def _srst(collector: Collector) -> str:
     return "Server stats reset.\n"
 
 
-def _cons(clients: ClientsFacts) -> str:
+def _cons(clients: ClientsInfo) -> str:
     return listings.cons(_lines(clients, brief=False))
 
 
-def _stat(server: ServerFacts, collector: Collector) -> str:
+def _stat(server: ServerInfo, collector: Collector) -> str:
     """Collects the clients too, because the first step has passed over all connections."""
     return render.stat(server, _lines(collector.clients(brief=True), brief=True))
 
 
-def _lines(clients: ClientsFacts, *, brief: bool) -> list[str]:
-    lines = [render.connection(facts, brief=brief) for facts in clients.connections]
+def _lines(clients: ClientsInfo, *, brief: bool) -> list[str]:
+    lines = [render.connection(info, brief=brief) for info in clients.connections]
     return [*lines, *listings.missing(clients.left_out)]
 
 

@@ -1,6 +1,6 @@
 """The report of a run: one HTML file that needs nothing else, and no network.
 
-``facts`` counts, ``charts`` draws, ``page`` writes. The timeline is drawn in the reader's browser
+``stats`` counts, ``charts`` draws, ``page`` writes. The timeline is drawn in the reader's browser
 from data inside the file (``timeline.js``).
 """
 

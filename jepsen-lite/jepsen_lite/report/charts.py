@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from typing import Final
 
-from jepsen_lite.report.facts import Bucket, Facts, Span
+from jepsen_lite.report.stats import Bucket, Span, Stats
 
 WIDTH: Final = 1000
 HEIGHT: Final = 180
@@ -19,22 +19,22 @@ INNER_HEIGHT: Final = HEIGHT - TOP - BOTTOM
 OUTCOMES: Final = ("ok", "fail", "info")
 
 
-def rates(facts: Facts) -> str:
+def rates(stats: Stats) -> str:
     """Operations a second over time, stacked by outcome."""
-    top = _nice(max((sum(bucket.rates.values()) for bucket in facts.buckets), default=1.0))
-    base = [0.0] * len(facts.buckets)
+    top = _nice(max((sum(bucket.rates.values()) for bucket in stats.buckets), default=1.0))
+    base = [0.0] * len(stats.buckets)
     layers = []
     for outcome in OUTCOMES:
-        upper = [low + b.rates[outcome] for low, b in zip(base, facts.buckets, strict=True)]
-        layers.append(_area(facts, base, upper, top, outcome))
+        upper = [low + b.rates[outcome] for low, b in zip(base, stats.buckets, strict=True)]
+        layers.append(_area(stats, base, upper, top, outcome))
         base = upper
     body = "".join(layers) + _scale([0.0, top / 2, top], lambda v: v / top, "{:,.0f}")
-    return _frame(facts, body, "Operations per second")
+    return _frame(stats, body, "Operations per second")
 
 
-def latencies(facts: Facts) -> str:
+def latencies(stats: Stats) -> str:
     """Median and 99th percentile of successful operations, on a logarithmic scale."""
-    values = [v for b in facts.buckets for v in (b.p50_ms, b.p99_ms) if v]
+    values = [v for b in stats.buckets for v in (b.p50_ms, b.p99_ms) if v]
     low = 10 ** math.floor(math.log10(max(min(values, default=1.0), 1e-3)))
     high = 10 ** math.ceil(math.log10(max(max(values, default=10.0), low * 10)))
     span = math.log10(high / low)
@@ -44,14 +44,14 @@ def latencies(facts: Facts) -> str:
 
     ticks = [low * 10**power for power in range(round(span) + 1)]
     lines = "".join(
-        _line(facts, [(b, getattr(b, name)) for b in facts.buckets], place, css)
+        _line(stats, [(b, getattr(b, name)) for b in stats.buckets], place, css)
         for name, css in (("p50_ms", "p50"), ("p99_ms", "p99"))
     )
-    return _frame(facts, lines + _scale(ticks, place, "{:g}"), "Latency in ms: median and p99")
+    return _frame(stats, lines + _scale(ticks, place, "{:g}"), "Latency in ms: median and p99")
 
 
-def _x(facts: Facts, time_s: float) -> float:
-    return LEFT + INNER_WIDTH * time_s / facts.length_s
+def _x(stats: Stats, time_s: float) -> float:
+    return LEFT + INNER_WIDTH * time_s / stats.length_s
 
 
 def _y(share: float) -> float:
@@ -59,16 +59,16 @@ def _y(share: float) -> float:
 
 
 def _area(
-    facts: Facts, lower: Sequence[float], upper: Sequence[float], top: float, css: str
+    stats: Stats, lower: Sequence[float], upper: Sequence[float], top: float, css: str
 ) -> str:
-    xs = [_x(facts, bucket.start_s) for bucket in facts.buckets]
+    xs = [_x(stats, bucket.start_s) for bucket in stats.buckets]
     there = [f"{x:.1f},{_y(value / top):.1f}" for x, value in zip(xs, upper, strict=True)]
     back = [f"{x:.1f},{_y(value / top):.1f}" for x, value in zip(xs, lower, strict=True)][::-1]
     return f'<polygon class="{css}" points="{" ".join(there + back)}"/>'
 
 
 def _line(
-    facts: Facts,
+    stats: Stats,
     points: Iterable[tuple[Bucket, float | None]],
     place: object,
     css: str,
@@ -81,7 +81,7 @@ def _line(
             is_drawing = False
             continue
         command = "L" if is_drawing else "M"
-        path.append(f"{command}{_x(facts, bucket.start_s):.1f} {_y(place(value)):.1f}")
+        path.append(f"{command}{_x(stats, bucket.start_s):.1f} {_y(place(value)):.1f}")
         is_drawing = True
     return f'<path class="{css}" d="{"".join(path)}"/>'
 
@@ -96,13 +96,13 @@ def _scale(ticks: Sequence[float], place: object, form: str) -> str:
     )
 
 
-def _frame(facts: Facts, body: str, title: str) -> str:
-    shades = "".join(_shade(facts, span) for span in facts.spans)
-    step = _nice(facts.length_s / 8)
+def _frame(stats: Stats, body: str, title: str) -> str:
+    shades = "".join(_shade(stats, span) for span in stats.spans)
+    step = _nice(stats.length_s / 8)
     times = "".join(
-        f'<text class="tick" x="{_x(facts, at * step):.1f}" y="{HEIGHT - 6}"'
+        f'<text class="tick" x="{_x(stats, at * step):.1f}" y="{HEIGHT - 6}"'
         f' text-anchor="middle">{at * step:g} s</text>'
-        for at in range(int(facts.length_s / step) + 1)
+        for at in range(int(stats.length_s / step) + 1)
     )
     return (
         f'<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{escape(title)}">'
@@ -110,8 +110,8 @@ def _frame(facts: Facts, body: str, title: str) -> str:
     )
 
 
-def _shade(facts: Facts, span: Span) -> str:
-    x, end = _x(facts, span.start_s), _x(facts, span.end_s)
+def _shade(stats: Stats, span: Span) -> str:
+    x, end = _x(stats, span.start_s), _x(stats, span.end_s)
     title = escape(f"{span.fault.name} {', '.join(span.fault.targets)}")
     return (
         f'<rect class="fault" x="{x:.1f}" width="{max(1.5, end - x):.1f}" y="{TOP}"'

@@ -12,7 +12,7 @@ from jepsen_lite.checkers import CHECKERS
 from jepsen_lite.explanation import Explanation, explain
 from jepsen_lite.history import History
 from jepsen_lite.report import charts
-from jepsen_lite.report.facts import Facts, Span
+from jepsen_lite.report.stats import Span, Stats
 from jepsen_lite.terminal import escaped
 
 MEANING: Final = {
@@ -29,7 +29,7 @@ FINDINGS_SHOWN: Final = 20
 
 def page(history: History, result: dict[str, Any]) -> str:
     """The whole report. ``result``: as ``result.json`` of a run."""
-    facts = Facts(history)
+    stats = Stats(history)
     judgements = result["judgements"]
     offending = {
         op for judgement in judgements for finding in judgement["findings"] for op in finding["ops"]
@@ -39,18 +39,18 @@ def page(history: History, result: dict[str, Any]) -> str:
     sections = {
         "Checks": _judgements(judgements),
         "Full timeline": _timeline(),
-        "Throughput": _legend() + charts.rates(facts),
-        "Latency": _latency_legend() + charts.latencies(facts),
-        "Faults and availability": _faults(facts),
-        "Operations": _operations(facts),
+        "Throughput": _legend() + charts.rates(stats),
+        "Latency": _latency_legend() + charts.latencies(stats),
+        "Faults and availability": _faults(stats),
+        "Operations": _operations(stats),
         "Configuration": _setup(history, result),
     }
     state = "" if explanation else " open"
-    body = _verdict(history, facts, str(result["verdict"]), explanation) + "".join(
+    body = _verdict(history, stats, str(result["verdict"]), explanation) + "".join(
         f"<details{state}><summary><h2>{name}</h2></summary>{text}</details>"
         for name, text in sections.items()
     )
-    return _document(title, body, facts.drawn(offending))
+    return _document(title, body, stats.drawn(offending))
 
 
 def _document(title: str, body: str, data: dict[str, Any]) -> str:
@@ -80,16 +80,16 @@ def _table(heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     )
 
 
-def _verdict(history: History, facts: Facts, verdict: str, explanation: Explanation | None) -> str:
+def _verdict(history: History, stats: Stats, verdict: str, explanation: Explanation | None) -> str:
     word, meaning = MEANING[verdict]
     lead = _violation(explanation) if explanation else f"<p>{meaning}</p>"
     ok = sum(op.is_ok for op in history.ops)
     tiles = (
         (f"{len(history.ops):,}", "operations"),
         (f"{ok:,}", "succeeded"),
-        (f"{facts.length_s:,.0f} s", "duration"),
+        (f"{stats.length_s:,.0f} s", "duration"),
         (f"{len(history.faults)}", "fault" if len(history.faults) == 1 else "faults"),
-        (_duration(facts.longest_gap_s), "longest gap between successes"),
+        (_duration(stats.longest_gap_s), "longest gap between successes"),
     )
     boxes = "".join(f"<div><b>{escape(big)}</b><span>{small}</span></div>" for big, small in tiles)
     return (
@@ -178,15 +178,15 @@ def _key(css: str, text: str) -> str:
     return f'<span><i class="{css}"></i>{text}</span>'
 
 
-def _faults(facts: Facts) -> str:
-    if not facts.spans:
+def _faults(stats: Stats) -> str:
+    if not stats.spans:
         return "<p class=about>No faults were injected.</p>"
     heads = ("Fault", "Targets", "Start", "Duration", "Longest gap", "Evidence")
     note = (
         "<p class=about>Longest gap: the longest interval without a successful operation that"
         " overlaps the fault.</p>"
     )
-    return note + _table(heads, map(_fault_row, facts.spans))
+    return note + _table(heads, map(_fault_row, stats.spans))
 
 
 def _fault_row(span: Span) -> tuple[str, ...]:
@@ -204,13 +204,13 @@ def _duration(seconds: float) -> str:
     return f"{seconds:.1f} s" if seconds >= 1 else f"{seconds * 1_000:.0f} ms"
 
 
-def _operations(facts: Facts) -> str:
+def _operations(stats: Stats) -> str:
     rows = [
         (escape(name), *(f"{counts[outcome]:,}" for outcome in charts.OUTCOMES))
-        for name, counts in facts.counts().items()
+        for name, counts in stats.counts().items()
     ]
     table = _table(("Operation", "Succeeded", "Failed", "Unknown"), rows)
-    errors = facts.errors()
+    errors = stats.errors()
     if errors:
         table += _table(("Error", "Count"), ((escape(e), f"{count:,}") for e, count in errors))
     return table

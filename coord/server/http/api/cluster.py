@@ -113,11 +113,11 @@ def _member(
         "http": found.http,
         "reachable": seat["reachable"],
         "lag": lags.get(seat["id"]),
-        "status": None if status is None else _own_facts(status),
+        "status": None if status is None else _own_status(status),
     }
 
 
-def _own_facts(status: dict[str, Any]) -> dict[str, Any]:
+def _own_status(status: dict[str, Any]) -> dict[str, Any]:
     """Without what stands elsewhere in the answer."""
     return {name: told for name, told in status.items() if name not in {"members", "leaders"}}
 

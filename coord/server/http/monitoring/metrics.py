@@ -40,7 +40,7 @@ _SESSION_CHANGES: Final = {
 _WORDS: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
 
-class Facts(NamedTuple):
+class Scrape(NamedTuple):
     """One look at the node, shared by all metrics of a scrape."""
 
     node: NodeAccess
@@ -50,7 +50,7 @@ class Facts(NamedTuple):
     sent: int
 
 
-Read = Callable[[Facts], float]
+Read = Callable[[Scrape], float]
 
 
 class Described(NamedTuple):
@@ -197,7 +197,7 @@ METRICS: Final = (
     _counter(
         "early_replies",
         "Deprecated and always 0: replies are no longer sent ahead of apply",
-        lambda _facts: 0,
+        lambda _scrape: 0,
     ),
     _counter(
         "stalls",
@@ -255,9 +255,9 @@ def _histogram_family(
     return family
 
 
-def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Metric]:
+def _labelled(scrape: Scrape, http: Mapping[tuple[str, int], int]) -> Iterator[Metric]:
     """Metrics with labels, and histograms. ``http``: responses by method and status."""
-    node, measured = facts.node, facts.measured
+    node, measured = scrape.node, scrape.measured
     traffic = node.gateway.traffic
     yield _counter_family(
         "operations", "Requests by operation", ["operation"], _by_operation(traffic.asked)
@@ -307,7 +307,7 @@ def _labelled(facts: Facts, http: Mapping[tuple[str, int], int]) -> Iterator[Met
         ["method", "status"],
         (([method, str(status)], count) for (method, status), count in sorted(http.items())),
     )
-    yield from _peers(facts.status)
+    yield from _peers(scrape.status)
     yield _gauge_family(
         "ready",
         "1 for each readiness check that passes",
@@ -332,11 +332,11 @@ def _peers(status: NodeStatus) -> Iterator[Metric]:
     )
 
 
-def _security(facts: Facts) -> Iterator[Metric]:
-    outcomes = facts.node.logins.outcomes
+def _security(scrape: Scrape) -> Iterator[Metric]:
+    outcomes = scrape.node.logins.outcomes
     logins = (([name], outcomes[name]) for name in ("ok", "failed", "throttled"))
     yield _counter_family("logins", "Login attempts", ["outcome"], logins)
-    audit = facts.node.gateway.audit
+    audit = scrape.node.gateway.audit
     if audit is not None:
         sink = audit.sink
         for name, text, count in (
@@ -345,8 +345,8 @@ def _security(facts: Facts) -> Iterator[Metric]:
             ("write_errors", "Failed writes or reopens of the audit log", sink.errors),
         ):
             yield _counter_family(f"audit_{name}", text, [], [([], count)])
-    if facts.status.tls is not None:
-        yield from _tls(facts.status.tls)
+    if scrape.status.tls is not None:
+        yield from _tls(scrape.status.tls)
 
 
 def _tls(tls: Mapping[str, Any]) -> Iterator[Metric]:
@@ -383,11 +383,11 @@ def _tls(tls: Mapping[str, Any]) -> Iterator[Metric]:
     )
 
 
-def _info(facts: Facts) -> Iterator[Metric]:
+def _info(scrape: Scrape) -> Iterator[Metric]:
     info = GaugeMetricFamily(
         "coord_info", "Server identity; always 1", labels=["node", "version", "cluster", "role"]
     )
-    status = facts.status
+    status = scrape.status
     info.add_metric([str(status.node), status.version, status.cluster, status.role], 1)
     yield info
 
@@ -403,19 +403,19 @@ class NodeCollector(Collector):
         """Look once, tell everything."""
         gateway = self._node.gateway
         totals = gateway.traffic.totals(gateway.connections)
-        facts = Facts(self._node, self._node.statistics(), self._node.measurements(), *totals)
+        scrape = Scrape(self._node, self._node.statistics(), self._node.measurements(), *totals)
         for metric in METRICS:
             family = CounterMetricFamily if metric.is_counter else GaugeMetricFamily
-            yield family(metric.name, metric.help, value=metric.read(facts))
-        yield from _labelled(facts, self._http)
+            yield family(metric.name, metric.help, value=metric.read(scrape))
+        yield from _labelled(scrape, self._http)
         yield _histogram_family(
             "event_loop_lag_seconds",
             "Delay of the event loop's 20 ms ticks",
             [((), gateway.scheduler.lag_s)],
             1.0,
         )
-        yield from _security(facts)
-        yield from _info(facts)
+        yield from _security(scrape)
+        yield from _info(scrape)
 
 
 def make_exposition(

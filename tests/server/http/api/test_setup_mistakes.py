@@ -71,7 +71,7 @@ class Scene:
         cause = mistake.cause.format(**ids)
         faults = [LinkFault(ids[a], ids[b], f"h{ids[b]}:2281", cause) for a, b in mistake.links]
         self.third = third.id
-        self.facts = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
+        self.details = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
         if any("leader" in link for link in mistake.links):
             third.drops = (object,)
         if not faults:
@@ -104,7 +104,7 @@ class Scene:
 
     def check(self, text):
         """The text names the cause and its remedy, and gives no futile advice."""
-        for expected in (*self.facts, f"server {self.third}", self.mistake.remedy):
+        for expected in (*self.details, f"server {self.third}", self.mistake.remedy):
             assert expected in text
         for futile in ("catching up", "wait for", "start server", "healthy", "or the quota"):
             assert futile not in text
@@ -134,8 +134,8 @@ def test_the_commands_and_the_log_agree(scene):
 
     assert "connections are open" not in scene.log
     assert "connection is open" not in scene.log
-    for fact in scene.facts:
-        assert scene.log.count(fact) == scene.facts.count(fact)
+    for detail in scene.details:
+        assert scene.log.count(detail) == scene.details.count(detail)
 
 
 @pytest.mark.parametrize(("full", "is_over_quota"), [(1, False), (2, False), (1, True)])

@@ -40,7 +40,7 @@ async def serving(office, first=()):
         await server.stop()
 
 
-async def test_commands_report_the_facts_of_the_words(tmp_path):
+async def test_commands_report_the_same_values_as_the_words(tmp_path):
     """Short and long names are equivalent, whichever words are enabled."""
     office = Office(tmp_path, "mntr stat cons conf")
     office.single.client().call(create("/a"))

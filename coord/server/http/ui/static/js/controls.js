@@ -121,9 +121,9 @@ export function table(caption, headings, rows) {
   );
 }
 
-export function facts(entries) {
+export function detailList(entries) {
   return h(
-    "dl.facts",
+    "dl.detail-list",
     {},
     entries.filter(Boolean).map(([name, ...value]) => [h("dt", {}, name), h("dd", {}, ...value)]),
   );

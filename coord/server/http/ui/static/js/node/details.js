@@ -1,18 +1,18 @@
 // A node's metadata in human terms, and who watches it.
 
 import { get } from "/page/js/api.js";
-import { badge, facts, problemBox, sessionLink, table } from "/page/js/controls.js";
+import { badge, detailList, problemBox, sessionLink, table } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
 import { bytes, count, counted, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { app } from "/page/js/app.js";
 
 export function detailsTab({ path, stat, as_of: asOf }) {
-  return [h("section", {}, statFacts(stat)), asOf === undefined && app.asOf === null ? watchers(path) : null];
+  return [h("section", {}, statDetails(stat)), asOf === undefined && app.asOf === null ? watchers(path) : null];
 }
 
-export function statFacts(stat) {
-  return facts([
+export function statDetails(stat) {
+  return detailList([
     ["Created", when(stat.created_ms), revision(stat.created_revision)],
     ["Value changed", when(stat.modified_ms), revision(stat.modified_revision)],
     [

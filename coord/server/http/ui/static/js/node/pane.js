@@ -237,7 +237,7 @@ export class NodePane {
   summary(stat) {
     const owner = stat.owner_session;
     return h(
-      "div.node-facts",
+      "div.node-summary",
       {},
       owner ? badge("ephemeral", "accent") : null,
       h("span", {}, "version ", h("b", {}, stat.version)),

@@ -5,7 +5,7 @@ import { h, replace } from "/page/js/dom.js";
 import { bytes as size, count, namedText } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { nameOf } from "/page/js/paths.js";
-import { statFacts } from "/page/js/node/details.js";
+import { statDetails } from "/page/js/node/details.js";
 import { bytesOf, FORMS, look } from "/page/js/values/detect.js";
 import { shown } from "/page/js/values/show.js";
 
@@ -54,10 +54,10 @@ export class ValueTab {
           : null,
       ),
       h(
-        "div.value-and-facts",
+        "div.value-and-details",
         {},
         this.holder,
-        h("aside", { "aria-label": "Details" }, statFacts(node.stat)),
+        h("aside", { "aria-label": "Details" }, statDetails(node.stat)),
       ),
     );
   }

@@ -143,13 +143,13 @@ export class TreeView extends EventTarget {
     setText(parts.hint, stat && stat.bytes ? bytes(stat.bytes) : "");
     const owner = stat?.owner_session;
     element.classList.toggle("is-ephemeral", Boolean(owner));
-    const facts = [
+    const details = [
       counted(children, "child", "children"),
       stat ? bytes(stat.bytes) : "",
       owner ? `ephemeral, owned by session ${sessionName(owner)}` : "",
     ];
     setAttributes(element, {
-      "aria-label": [namedText(row.name), ...facts.filter(Boolean)].join(", "),
+      "aria-label": [namedText(row.name), ...details.filter(Boolean)].join(", "),
       title: namedText(row.path),
     });
     this.flash(element, stat);

@@ -1,7 +1,7 @@
 // Sessions: who is connected, what they own and watch, and why those that ended did.
 
 import { get } from "/page/js/api.js";
-import { badge, empty, facts, panel, sessionLink, table } from "/page/js/controls.js";
+import { badge, empty, detailList, panel, sessionLink, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import {
   count,
@@ -187,7 +187,7 @@ function detail(one) {
 }
 
 function about(one, isOpen) {
-  return facts([
+  return detailList([
     ["Client", one.client || "unnamed"],
     ["Address", h("span.mono", {}, one.address)],
     ["Timeout", duration(one.timeout_ms)],

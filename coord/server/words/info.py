@@ -19,7 +19,7 @@ NO_XID: Final = -1
 
 
 @dataclass(frozen=True, slots=True)
-class ServerFacts:
+class ServerInfo:
     """A serving node in the eight lines of ``srvr``. ``zxid`` is the revision it has applied."""
 
     version: str
@@ -34,7 +34,7 @@ class ServerFacts:
     nodes: int
 
 
-class LeaderFacts(NamedTuple):
+class LeaderInfo(NamedTuple):
     """The leader's id and peer host: -1 and "" in read-only mode, as in ZooKeeper."""
 
     id: int
@@ -43,7 +43,7 @@ class LeaderFacts(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class QuorumFacts:
+class QuorumInfo:
     """What only a leader knows of the others. ``learners``: all that follow, voting or not."""
 
     learners: int
@@ -52,10 +52,10 @@ class QuorumFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class MonitorFacts:
+class MonitorInfo:
     """The rows of ``mntr``. Descriptor counts are None where the system does not tell."""
 
-    server: ServerFacts
+    server: ServerInfo
     ephemerals: int
     sessions: int
     watches: int
@@ -67,11 +67,11 @@ class MonitorFacts:
     snapshots: int
     entries_applied: int
     connections_refused: int
-    quorum: QuorumFacts | None
+    quorum: QuorumInfo | None
     """None on whoever does not lead."""
 
 
-class ConnectionFacts(NamedTuple):
+class ConnectionInfo(NamedTuple):
     """One client. ``session`` 0: it has none, and what follows means nothing."""
 
     address: str
@@ -95,10 +95,10 @@ class ConnectionFacts(NamedTuple):
     latency: Latency = NO_LATENCY
 
 
-class ClientsFacts(NamedTuple):
+class ClientsInfo(NamedTuple):
     """Connections, and how many more there are."""
 
-    connections: tuple[ConnectionFacts, ...]
+    connections: tuple[ConnectionInfo, ...]
     left_out: int = 0
 
 
@@ -117,7 +117,7 @@ class Watching(NamedTuple):
     path: str
 
 
-class WatchFacts(NamedTuple):
+class WatchInfo(NamedTuple):
     """Watches, and how many more there are."""
 
     watching: tuple[Watching, ...]
@@ -132,7 +132,7 @@ class Deadline(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class SessionsFacts:
+class SessionsInfo:
     """The sections of ``dump``."""
 
     sessions: tuple[tuple[int, int], ...]
@@ -147,7 +147,7 @@ class SessionsFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class SettingsFacts:
+class SettingsInfo:
     """``conf``, as far as ZooKeeper has the same setting. ``membership``: one line per member."""
 
     client_port: int
@@ -163,7 +163,7 @@ class SettingsFacts:
     membership: tuple[str, ...]
 
 
-class DirectoryFacts(NamedTuple):
+class DirectoryInfo(NamedTuple):
     """Bytes on disk: tree and snapshots, and the log."""
 
     data_bytes: int

@@ -41,7 +41,7 @@ class Bucket(NamedTuple):
     p99_ms: float | None
 
 
-class Facts:
+class Stats:
     """Everything counted once."""
 
     def __init__(self, history: History) -> None:
