@@ -237,7 +237,7 @@ class Run:
             await self.schedule.run_for(max(0.0, self.settings.time_s - 2 * QUIET_S))
             await self._until_enough(until_s + (STRETCH_MAX - 1) * self.settings.time_s)
         finally:
-            cluster.weather.clear()
+            cluster.network.clear()
         self._enter("healing")
         await self._heal(cluster)
         await asyncio.sleep(max(QUIET_S, until_s - loop.time()))

@@ -11,7 +11,7 @@ import pytest
 
 from jepsen_lite import history_file
 from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
-from jepsen_lite.clusters.weather import CLEAR, CLIENTS, Conditions, Weather
+from jepsen_lite.clusters.network_state import CLEAR, CLIENTS, Conditions, NetworkState
 from jepsen_lite.faults.catalogue import FAULTS, UnknownFaultError, kind_of, make
 from jepsen_lite.faults.fault import Fault, NoEffectError
 from jepsen_lite.faults.schedule import Rhythm, Schedule
@@ -53,7 +53,7 @@ class FakeCluster(Cluster):
     def __init__(self, count: int = 5, leads: str | None = "n1") -> None:
         self.fakes: Any = tuple(FakeNode(f"n{n}") for n in range(1, count + 1))
         self.nodes = self.fakes
-        self.weather = Weather()
+        self.network = NetworkState()
         self.leads = leads
 
     async def start(self) -> None:
@@ -71,7 +71,7 @@ class FakeCluster(Cluster):
 
 def cut_pairs(cluster: Cluster) -> set[tuple[str, str]]:
     """The ways that are cut now."""
-    return {(p.source, p.destination) for p in cluster.weather if p.conditions.is_cut}
+    return {(p.source, p.destination) for p in cluster.network if p.conditions.is_cut}
 
 
 def test_every_name_leads_somewhere() -> None:
@@ -162,9 +162,9 @@ async def test_a_partition_that_something_crossed_has_no_effect() -> None:
     await fault.start()
     with pytest.raises(NoEffectError, match="no traffic reached"):
         await fault.verify()
-    cluster.weather.path("n1", "n2").held_frames += 1
+    cluster.network.path("n1", "n2").held_frames += 1
     assert "1 frames and connections were blocked" in await fault.verify()
-    cluster.weather.path("n2", "n1").crossed_bytes += 10
+    cluster.network.path("n2", "n1").crossed_bytes += 10
     with pytest.raises(NoEffectError, match="10 bytes crossed from n2 to n1"):
         await fault.verify()
     await fault.stop()
@@ -173,13 +173,13 @@ async def test_a_partition_that_something_crossed_has_no_effect() -> None:
 @pytest.mark.parametrize(
     "name", ["delay", "bandwidth", "drop", "packet-loss", "duplicate", "reorder"]
 )
-async def test_bad_weather_is_proven_and_passes(name: str) -> None:
+async def test_a_network_fault_is_proven_and_ends(name: str) -> None:
     """Only between nodes, and only while it lasts."""
     cluster = FakeCluster(3)
-    cluster.weather.path(CLIENTS, "n1")
+    cluster.network.path(CLIENTS, "n1")
     fault = make(f"{name}:leader", cluster, random.Random(0))
     await fault.start()
-    bad = [path for path in cluster.weather if path.conditions != CLEAR]
+    bad = [path for path in cluster.network if path.conditions != CLEAR]
     assert {(p.source, p.destination) for p in bad} == {
         ("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")
     }  # fmt: skip
@@ -189,7 +189,7 @@ async def test_bad_weather_is_proven_and_passes(name: str) -> None:
         setattr(bad[0], counter, 7)
     assert "7 messages" in await fault.verify()
     await fault.stop()
-    assert all(path.conditions == Conditions() for path in cluster.weather)
+    assert all(path.conditions == Conditions() for path in cluster.network)
 
 
 class Scripted(Fault):

@@ -17,8 +17,8 @@ from jepsen_lite.clusters import namespaces
 from jepsen_lite.clusters.cluster import ClusterError
 from jepsen_lite.clusters.namespaces import Namespaces
 from jepsen_lite.clusters.netns import CLIENT_PORT, PEER_PORT
+from jepsen_lite.clusters.network_state import CLIENTS, CUT, Conditions
 from jepsen_lite.clusters.packet_filter import PacketFilter
-from jepsen_lite.clusters.weather import CLIENTS, CUT, Conditions
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("jepsen-netns")]
 
@@ -54,7 +54,7 @@ def spaces() -> Iterator[Namespaces]:
 
 
 @pytest.fixture
-def weather(spaces: Namespaces) -> PacketFilter:
+def network(spaces: Namespaces) -> PacketFilter:
     """Its packet filter."""
     made = PacketFilter(spaces, PEER_PORT, CLIENT_PORT)
     made.open()
@@ -78,68 +78,68 @@ def dial(address: str, within_s: float = WITHIN_S) -> socket.socket:
 
 
 def test_what_is_cut_is_dropped_and_counted(
-    spaces: Namespaces, weather: PacketFilter, server: subprocess.Popen[str]
+    spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
     """The harness's own way stays open; a healed way is open again; counters add up."""
     del server
-    path = weather.path(CLIENTS, "n1")
+    path = network.path(CLIENTS, "n1")
     with dial(spaces.seen(1)):
-        weather.measure()
+        network.measure()
     crossed = path.crossed_bytes
     assert crossed > 0
     for dropped in range(2):
-        weather.lay("test", {(CLIENTS, "n1"): CUT})
+        network.lay("test", {(CLIENTS, "n1"): CUT})
         crossed, held = path.crossed_bytes, path.held_frames
         assert held >= dropped
         with pytest.raises(TimeoutError):
             dial(spaces.seen(1), 0.2)
         with dial(spaces.behind(1)):
-            weather.measure()
+            network.measure()
         assert path.crossed_bytes == crossed
         assert path.held_frames > held
-        weather.lay("test", {})
+        network.lay("test", {})
         with dial(spaces.seen(1)):
-            weather.measure()
+            network.measure()
         assert path.crossed_bytes > crossed
-    assert not weather.path("n1", CLIENTS).held_frames
+    assert not network.path("n1", CLIENTS).held_frames
 
 
 def test_one_direction_alone(
-    spaces: Namespaces, weather: PacketFilter, server: subprocess.Popen[str]
+    spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
     """What clients send arrives though they hear nothing."""
     with dial(spaces.seen(1)) as connection:
-        weather.lay("test", {("n1", CLIENTS): CUT})
+        network.lay("test", {("n1", CLIENTS): CUT})
         connection.sendall(b"x")
         assert server.stdout is not None
         assert server.stdout.readline() == "b'x'\n"
-    weather.measure()
-    assert weather.path("n1", CLIENTS).held_frames
-    assert not weather.path(CLIENTS, "n1").held_frames
+    network.measure()
+    assert network.path("n1", CLIENTS).held_frames
+    assert not network.path(CLIENTS, "n1").held_frames
 
 
 def test_packets_are_lost_by_chance(
-    spaces: Namespaces, weather: PacketFilter, server: subprocess.Popen[str]
+    spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
     """All of them, if the chance is one."""
     del server
-    weather.lay("test", {(CLIENTS, "n1"): Conditions(drop=1.0)})
+    network.lay("test", {(CLIENTS, "n1"): Conditions(drop=1.0)})
     with pytest.raises(TimeoutError):
         dial(spaces.seen(1), 0.2)
-    weather.measure()
-    assert weather.path(CLIENTS, "n1").dropped
-    weather.clear()
+    network.measure()
+    assert network.path(CLIENTS, "n1").dropped
+    network.clear()
     dial(spaces.seen(1)).close()
 
 
 def test_connections_are_broken(
-    spaces: Namespaces, weather: PacketFilter, server: subprocess.Popen[str]
+    spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
     """The chosen ones only, and their client is told."""
     del server
     with dial(spaces.seen(1)) as doomed, dial(spaces.behind(1)) as kept:
-        assert not weather.reset(lambda ends: ends == (CLIENTS, "n2"))
-        assert weather.reset(lambda ends: ends == (CLIENTS, "n1")) == 1
+        assert not network.reset(lambda ends: ends == (CLIENTS, "n2"))
+        assert network.reset(lambda ends: ends == (CLIENTS, "n1")) == 1
         doomed.settimeout(WITHIN_S)
         with pytest.raises(ConnectionResetError):
             doomed.recv(1)

@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from jepsen_lite.clusters import proxy as proxies
+from jepsen_lite.clusters.network_state import CLEAR, CUT, Conditions, NetworkState, Path
 from jepsen_lite.clusters.pipe import Frames, Late, Pipe
-from jepsen_lite.clusters.weather import CLEAR, CUT, Conditions, Path, Weather
 from tests.jepsen_lite.wires import WITHIN_S, frame, until, world
 
 THERE, BACK = ("n1", "n2"), ("n2", "n1")
@@ -22,7 +22,7 @@ def every(_body: bytes) -> bool:
     return True
 
 
-async def test_clear_weather_changes_nothing_in_either_direction() -> None:
+async def test_a_clear_network_changes_nothing_in_either_direction() -> None:
     """Bytes arrive whole and in order, and the end of the stream after them."""
     async with world() as it:
         reader, writer = await it.dial()
@@ -42,14 +42,14 @@ async def test_a_cut_way_holds_what_is_sent_until_it_is_healed() -> None:
         _, writer = await it.dial()
         writer.write(b"before ")
         await until(lambda: it.server.everything == b"before ")
-        it.weather.lay("test", {THERE: CUT})
-        path = it.weather.path(*THERE)
+        it.network.lay("test", {THERE: CUT})
+        path = it.network.path(*THERE)
         crossed = path.crossed_bytes
         writer.write(b"during ")
         await until(lambda: path.held_frames)
         assert path.crossed_bytes == crossed
         assert it.server.everything == b"before "
-        it.weather.lay("test", {})
+        it.network.lay("test", {})
         writer.write(b"after")
         await until(lambda: it.server.everything == b"before during after")
 
@@ -60,13 +60,13 @@ async def test_healing_delivers_data_and_its_end_to_a_peer_that_is_gone() -> Non
         _, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.everything == b"x")
-        it.weather.lay("test", {THERE: CUT, BACK: CUT})
+        it.network.lay("test", {THERE: CUT, BACK: CUT})
         writer.close()
         it.server.writers[0].write(b"too late")
         it.server.writers[0].close()
-        back = it.weather.path(*BACK)
-        await until(lambda: back.held_frames == 2 and it.weather.path(*THERE).held_frames)
-        it.weather.clear()
+        back = it.network.path(*BACK)
+        await until(lambda: back.held_frames == 2 and it.network.path(*THERE).held_frames)
+        it.network.clear()
         await until(lambda: not back.connections)
 
 
@@ -76,11 +76,11 @@ async def test_one_way_is_cut_and_the_other_is_not() -> None:
         reader, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.everything == b"x")
-        it.weather.lay("test", {THERE: CUT})
+        it.network.lay("test", {THERE: CUT})
         it.server.writers[0].write(b"answer")
         assert await reader.readexactly(6) == b"answer"
         writer.write(b"y")
-        await until(lambda: it.weather.path(*THERE).held_frames)
+        await until(lambda: it.network.path(*THERE).held_frames)
         assert it.server.everything == b"x"
 
 
@@ -93,7 +93,7 @@ async def test_a_connection_over_a_cut_way_breaks_in_the_end(
         reader, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.everything == b"x")
-        it.weather.lay("test", {BACK: CUT})
+        it.network.lay("test", {BACK: CUT})
         it.server.writers[0].write(b"lost")
         async with asyncio.timeout(WITHIN_S):
             with pytest.raises(ConnectionError):
@@ -104,12 +104,12 @@ async def test_a_connection_over_a_cut_way_breaks_in_the_end(
 async def test_a_dial_over_a_cut_way_reaches_nobody_until_it_is_healed() -> None:
     """The connection waits before the server sees it."""
     async with world() as it:
-        it.weather.lay("test", {BACK: CUT})
+        it.network.lay("test", {BACK: CUT})
         _, writer = await it.dial()
         writer.write(b"hello")
-        await until(lambda: it.weather.path(*THERE).waited)
+        await until(lambda: it.network.path(*THERE).waited)
         assert not it.server.received
-        it.weather.clear()
+        it.network.clear()
         await until(lambda: it.server.everything == b"hello")
 
 
@@ -119,11 +119,11 @@ async def test_the_end_of_a_process_is_not_heard_over_a_cut_way() -> None:
         _, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.everything == b"x")
-        it.weather.lay("test", {THERE: CUT})
+        it.network.lay("test", {THERE: CUT})
         writer.close()
-        await until(lambda: it.weather.path(*THERE).held_frames)
+        await until(lambda: it.network.path(*THERE).held_frames)
         assert not it.server.ended[0]
-        it.weather.clear()
+        it.network.clear()
         await until(lambda: it.server.ended[0])
 
 
@@ -133,8 +133,8 @@ async def test_resets_break_the_connections_that_are_chosen() -> None:
         reader, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.received)
-        assert it.weather.reset(lambda ends: ends == BACK) == 0
-        assert it.weather.reset(lambda ends: ends == THERE) == 1
+        assert it.network.reset(lambda ends: ends == BACK) == 0
+        assert it.network.reset(lambda ends: ends == THERE) == 1
         with pytest.raises(ConnectionError):
             await reader.readexactly(1)
 
@@ -142,19 +142,19 @@ async def test_resets_break_the_connections_that_are_chosen() -> None:
 async def test_a_delay_keeps_the_order() -> None:
     """Jitter lets nothing overtake."""
     async with world(every) as it:
-        it.weather.lay("test", {THERE: Conditions(delay_s=0.01, jitter_s=0.05)})
+        it.network.lay("test", {THERE: Conditions(delay_s=0.01, jitter_s=0.05)})
         _, writer = await it.dial()
         for each in MANY:
             writer.write(each)
         await until(lambda: len(it.server.everything) == sum(map(len, MANY)))
         assert it.server.everything == b"".join(MANY)
-        assert it.weather.path(*THERE).held_frames >= len(MANY)
+        assert it.network.path(*THERE).held_frames >= len(MANY)
 
 
 async def test_a_narrow_way_takes_its_time() -> None:
     """What it lets through in a time is bounded."""
     async with world(every) as it:
-        it.weather.lay("test", {THERE: Conditions(bytes_per_s=10_000)})
+        it.network.lay("test", {THERE: Conditions(bytes_per_s=10_000)})
         _, writer = await it.dial()
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
@@ -177,8 +177,8 @@ async def test_whole_frames_are_lost_doubled_and_overtaken(
 ) -> None:
     """What arrives consists of frames that were sent, however the bytes were cut up."""
     async with world(every) as it:
-        path = it.weather.path(*THERE)
-        it.weather.lay("test", {THERE: conditions})
+        path = it.network.path(*THERE)
+        it.network.lay("test", {THERE: conditions})
         _, writer = await it.dial()
         stream = b"".join(MANY)
         for at in range(0, len(stream), 7):
@@ -234,11 +234,11 @@ async def test_a_frame_that_comes_after_the_end_is_lost() -> None:
 async def test_frames_that_may_not_be_touched_are_not() -> None:
     """A link's own business arrives whatever the weather is."""
     async with world(lambda body: body.startswith(b"batch")) as it:
-        it.weather.lay("test", {THERE: Conditions(drop=1.0)})
+        it.network.lay("test", {THERE: Conditions(drop=1.0)})
         _, writer = await it.dial()
         writer.write(frame(b"batch 1") + frame(b"hello") + frame(b"batch 2"))
         await until(lambda: it.server.everything == frame(b"hello"))
-        assert it.weather.path(*THERE).dropped == 2
+        assert it.network.path(*THERE).dropped == 2
 
 
 async def held_up(draining: asyncio.Future[None]) -> bool:
@@ -252,11 +252,11 @@ async def test_a_sender_without_end_is_held_up() -> None:
         _, writer = await it.dial()
         writer.write(b"x")
         await until(lambda: it.server.received)
-        it.weather.lay("test", {THERE: CUT})
+        it.network.lay("test", {THERE: CUT})
         for _ in range(64):
             writer.write(bytes(1 << 20))
         # Whatever the proxy and the kernel hold, the rest stays with the sender.
-        await until(lambda: it.weather.path(*THERE).held_frames > 10)
+        await until(lambda: it.network.path(*THERE).held_frames > 10)
         draining = asyncio.ensure_future(writer.drain())
         assert not await asyncio.wait_for(held_up(draining), WITHIN_S)
         draining.cancel()
@@ -279,15 +279,15 @@ def test_a_length_that_cannot_be_ends_the_cutting() -> None:
 
 def test_faults_on_one_way_add_up_and_are_lifted_one_by_one() -> None:
     """Each owner takes back its own, and only that."""
-    weather = Weather()
-    path = weather.path(*THERE)
-    weather.lay("a", {THERE: CUT})
-    weather.lay("b", {THERE: Conditions(delay_s=0.1, drop=0.2)})
-    weather.lay("c", {THERE: Conditions(delay_s=0.2, drop=0.1, bytes_per_s=5)})
+    network = NetworkState()
+    path = network.path(*THERE)
+    network.lay("a", {THERE: CUT})
+    network.lay("b", {THERE: Conditions(delay_s=0.1, drop=0.2)})
+    network.lay("c", {THERE: Conditions(delay_s=0.2, drop=0.1, bytes_per_s=5)})
     assert path.conditions == Conditions(True, 0.1 + 0.2, 0.0, 5, 0.2)
-    weather.lay("a", {})
+    network.lay("a", {})
     assert not path.conditions.is_cut
-    weather.lay("b", {BACK: CUT})
+    network.lay("b", {BACK: CUT})
     assert path.conditions == Conditions(delay_s=0.2, drop=0.1, bytes_per_s=5)
-    weather.clear()
-    assert path.conditions == CLEAR == weather.path(*BACK).conditions
+    network.clear()
+    assert path.conditions == CLEAR == network.path(*BACK).conditions

@@ -8,9 +8,9 @@ import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.pipe import Framing
 from jepsen_lite.clusters.proxy import Proxy
-from jepsen_lite.clusters.weather import Weather
 
 HOST = "127.0.0.1"
 WITHIN_S = 10.0
@@ -60,8 +60,8 @@ class Server:
 class World:
     """n1 dials n2 through a proxy."""
 
-    def __init__(self, weather: Weather, server: Server, port: int) -> None:
-        self.weather = weather
+    def __init__(self, network: NetworkState, server: Server, port: int) -> None:
+        self.network = network
         self.server = server
         self.port = port
         self._writers: list[asyncio.StreamWriter] = []
@@ -81,13 +81,13 @@ class World:
 @asynccontextmanager
 async def world(framing: Framing | None = None) -> AsyncIterator[World]:
     """A server, a proxy before it, and clear weather."""
-    server, weather = Server(), Weather()
+    server, network = Server(), NetworkState()
     listening = await asyncio.start_server(server.serve, HOST, 0)
     target = listening.sockets[0].getsockname()
     dice = random.Random(1)
-    proxy = Proxy(weather, "n2", target, "n1", framing=framing, dice=dice)
+    proxy = Proxy(network, "n2", target, "n1", framing=framing, dice=dice)
     port = await proxy.start(HOST, 0)
-    made = World(weather, server, port)
+    made = World(network, server, port)
     try:
         yield made
     finally:

@@ -237,7 +237,7 @@ class Cluster:
 
     def suffer(self) -> None:
         """The phase with faults."""
-        self.usual_weather()
+        self.restore_conditions()
         if self.plan.wild_clocks:
             stream = self.kernel.streams.get("clocks")
             self._set_clocks(lambda: stream.choice(WILD_PPM))
@@ -250,14 +250,14 @@ class Cluster:
         for one in (*self.members.values(), *self.clients):
             one.process.clock.rate_ppm = rate_ppm()
 
-    def usual_weather(self) -> None:
+    def restore_conditions(self) -> None:
         """What the plan has for the phase with faults."""
-        self._set_weather(self.plan.weather, self.plan.disk)
+        self._set_conditions(self.plan.weather, self.plan.disk)
 
     def heal(self) -> None:
         """Undo every fault that lasts, but only for a random majority; good weather from now on."""
         self.kernel.emit("nemesis", "heal")
-        self._set_weather(Conditions(), DiskConditions())
+        self._set_conditions(Conditions(), DiskConditions())
         self.network.heal_all()
         if self.plan.wild_clocks:  # how long anything may take is promised for sound ones
             self._set_clocks(lambda: 0)
@@ -299,7 +299,7 @@ class Cluster:
             member.process.resume()
             member.start()
 
-    def _set_weather(self, network: Conditions, disk: DiskConditions) -> None:
+    def _set_conditions(self, network: Conditions, disk: DiskConditions) -> None:
         self.network.conditions, self.disk = network, disk
         for member in self.running():
             if member.writer is not None:

@@ -114,13 +114,13 @@ def plans(draw: st.DrawFn) -> Plan:
         read_only="reader" in programs,
         boot_ids=draw(st.sampled_from((True, True, False))),
         knobs=draw(_knobs()),
-        weather=draw(_weather()),
+        weather=draw(_network_conditions()),
         disk=DiskConditions(write_us_max=draw(st.sampled_from((1_000, 4_000, 30_000)))),
     )
 
 
 @st.composite
-def _weather(draw: st.DrawFn) -> Conditions:
+def _network_conditions(draw: st.DrawFn) -> Conditions:
     chance = st.sampled_from((0, 2_000, 20_000))
     return Conditions(
         delay_us_max=draw(st.sampled_from((500, 2_000, 20_000, 60_000))),

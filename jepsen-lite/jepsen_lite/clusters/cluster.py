@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
     from coord_client.tls import ReloadingContext
     from jepsen_lite.clients.store import Store
+    from jepsen_lite.clusters.network_state import NetworkState
     from jepsen_lite.clusters.process import ServerProcess
-    from jepsen_lite.clusters.weather import Weather
 
 
 OpenStore = Callable[[int], Awaitable["Store"]]
@@ -77,7 +77,7 @@ class Cluster(ABC):
     nodes: tuple[Node, ...]
     observers: tuple[Node, ...] = ()
     """Those of ``nodes`` that do not vote. They follow the voters in ``nodes``."""
-    weather: Weather
+    network: NetworkState
     tls: ReloadingContext | None = None
     """How clients connect; None for plaintext."""
 

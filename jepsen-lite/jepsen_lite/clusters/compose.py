@@ -13,8 +13,8 @@ from jepsen_lite.clusters import ports, watching
 from jepsen_lite.clusters.cluster import Ability, ClusterError
 from jepsen_lite.clusters.containers import Container, Engine
 from jepsen_lite.clusters.coord import CoordCluster
+from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.process import ServerProcess
-from jepsen_lite.clusters.weather import Weather
 
 READY_WITHIN_S: Final = 60.0
 CLIENT_PORT: Final = 2_181
@@ -45,7 +45,7 @@ class ComposeCluster(CoordCluster):
     def __init__(self, home: Path, file: Path, count: int, *, first_port: int) -> None:
         if not file.exists():
             raise ClusterError(f"{file} does not exist; set --compose-file")
-        self.weather = Weather()
+        self.network = NetworkState()
         self._home = home
         self._engine = Engine(file.resolve())
         self._engine.environment["COORD_SUPER_DIGEST"] = watching.SUPER_DIGEST

@@ -17,9 +17,9 @@ import coord
 from jepsen_lite.clusters import disk, ports
 from jepsen_lite.clusters.cluster import Ability, ClusterError
 from jepsen_lite.clusters.coord import CoordCluster
+from jepsen_lite.clusters.network_state import CLIENTS, NetworkState
 from jepsen_lite.clusters.process import ServerProcess
 from jepsen_lite.clusters.proxy import Proxy
-from jepsen_lite.clusters.weather import CLIENTS, Weather
 
 READY_WITHIN_S: Final = 60.0
 SETTINGS: Final[Mapping[str, str]] = {
@@ -121,7 +121,7 @@ class LocalCluster(CoordCluster):
         with_disks: bool = False,
         first_port: int = ports.FIRST,
     ) -> None:
-        self.weather = Weather()
+        self.network = NetworkState()
         self._dice = random.Random(f"{seed}/weather")
         self._ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
@@ -176,7 +176,7 @@ class LocalCluster(CoordCluster):
     def _proxy(self, source: str, destination: str, target: tuple[str, int]) -> int:
         """The port of a proxy for one way."""
         framing = None if source == CLIENTS else is_message_batch
-        proxy = Proxy(self.weather, destination, target, source, framing=framing, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, source, framing=framing, dice=self._dice)
         port = next(self._ports)
         self._proxies.append((proxy, port))
         return port

@@ -28,7 +28,7 @@ class NetnsCluster(LocalCluster):
         self._spaces = Namespaces(count + observers)
         super().__init__(home, count, observers=observers, **more)
         self._filter = PacketFilter(self._spaces, PEER_PORT, CLIENT_PORT)
-        self.weather = self._filter
+        self.network = self._filter
 
     def place(self, number: int) -> LocalNode:
         seen, behind = self._spaces.seen(number), self._spaces.behind(number)

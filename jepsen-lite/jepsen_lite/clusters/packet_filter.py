@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from jepsen_lite.clusters.namespaces import Namespaces, run
-from jepsen_lite.clusters.weather import CLIENTS, Conditions, Path, Weather
+from jepsen_lite.clusters.network_state import CLIENTS, Conditions, NetworkState, Path
 
 _COUNTED: Final = re.compile(r"\[(\d+):(\d+)\] -A (\w+) (.+)")
 
@@ -24,7 +24,7 @@ class _Way(NamedTuple):
     match: str
 
 
-class PacketFilter(Weather):
+class PacketFilter(NetworkState):
     """Paths between nodes called n1, n2, … and the clients. It can cut them and lose packets on
     them; delays and bandwidths it has not."""
 

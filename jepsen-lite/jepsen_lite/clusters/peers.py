@@ -10,10 +10,10 @@ from typing import Final
 
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
+from jepsen_lite.clusters.network_state import CLIENTS, NetworkState
 from jepsen_lite.clusters.owners import owner_of
 from jepsen_lite.clusters.process import ServerProcess
 from jepsen_lite.clusters.proxy import Proxy
-from jepsen_lite.clusters.weather import CLIENTS, Weather
 
 READY_WITHIN_S: Final = 60.0
 POLL_S: Final = 0.2
@@ -42,7 +42,7 @@ class PeerCluster(Cluster):
     abilities = frozenset({Ability.PROCESSES, Ability.PATHS, Ability.SLOWNESS})
 
     def __init__(self, home: Path, count: int, *, seed: int, first_port: int) -> None:
-        self.weather = Weather()
+        self.network = NetworkState()
         self._dice = random.Random(f"{seed}/weather")
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
@@ -60,7 +60,7 @@ class PeerCluster(Cluster):
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
         """The port of a proxy; ``source`` None: whichever of our servers dials."""
         dialler = source if source is not None else self._dialler
-        proxy = Proxy(self.weather, destination, target, dialler, framing=None, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, dialler, framing=None, dice=self._dice)
         port = next(self.ports)
         self._proxies.append((proxy, port))
         return port

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from jepsen_lite.clusters.weather import Path
+from jepsen_lite.clusters.network_state import Path
 
 HELD_BYTES_MAX: Final = 4 * 1024 * 1024
 """Waiting on one pipe; past it the sender is not read from any more."""
@@ -143,21 +143,21 @@ class Pipe:
             self._feed_frame(frame)
 
     def _feed_frame(self, frame: bytes) -> None:
-        weather, dice, path = self.path.conditions, self._dice, self.path
-        if weather.is_clear or self._framing is None or not self._framing(frame[_LENGTH.size :]):
+        conditions, dice, path = self.path.conditions, self._dice, self.path
+        if conditions.is_clear or self._framing is None or not self._framing(frame[_LENGTH.size :]):
             self.put(frame)
             return
-        if weather.drop and dice.random() < weather.drop:
+        if conditions.drop and dice.random() < conditions.drop:
             path.dropped += 1
             return
-        if weather.reorder and dice.random() < weather.reorder:
-            if self._late.add(frame, dice.random() * weather.late_s):
+        if conditions.reorder and dice.random() < conditions.reorder:
+            if self._late.add(frame, dice.random() * conditions.late_s):
                 path.reordered += 1
                 return
         elif (
-            weather.duplicate
-            and dice.random() < weather.duplicate
-            and self._late.add(frame, dice.random() * weather.late_s)
+            conditions.duplicate
+            and dice.random() < conditions.duplicate
+            and self._late.add(frame, dice.random() * conditions.late_s)
         ):
             path.duplicated += 1
         self.put(frame)
@@ -175,12 +175,12 @@ class Pipe:
         self._flow()
 
     def _due(self, size: int) -> float:
-        weather, now = self.path.conditions, self._loop.time()
-        due = now + weather.delay_s
-        if weather.jitter_s:
-            due += self._dice.random() * weather.jitter_s
-        if weather.bytes_per_s:
-            self._free_at = max(self._free_at, now) + size / weather.bytes_per_s
+        conditions, now = self.path.conditions, self._loop.time()
+        due = now + conditions.delay_s
+        if conditions.jitter_s:
+            due += self._dice.random() * conditions.jitter_s
+        if conditions.bytes_per_s:
+            self._free_at = max(self._free_at, now) + size / conditions.bytes_per_s
             due = max(due, self._free_at)
         return due
 

@@ -16,8 +16,8 @@ import struct
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, cast
 
+from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.pipe import Framing, Late, Pipe, resume
-from jepsen_lite.clusters.weather import Weather
 
 GIVE_UP_S: Final = 3.0
 """A connection over a path that stays cut breaks after this long."""
@@ -88,7 +88,7 @@ class Connection:
 
     async def live(self) -> None:
         """Reach the other side once the way there is open, then carry bytes until it ends."""
-        self._proxy.weather.opened(self._ends, self.abort)
+        self._proxy.network.opened(self._ends, self.abort)
         for pipe in (self._forward, self._backward):
             pipe.path.listeners.append(self._watch)
         self._watch()
@@ -120,7 +120,7 @@ class Connection:
     def _clean_up(self) -> None:
         if self._give_up is not None:
             self._give_up.cancel()
-        self._proxy.weather.closed(self.abort)
+        self._proxy.network.closed(self.abort)
         for pipe in (self._forward, self._backward):
             pipe.path.listeners.remove(self._watch)
             pipe.close()
@@ -177,7 +177,7 @@ class Proxy:
 
     def __init__(
         self,
-        weather: Weather,
+        network: NetworkState,
         destination: str,
         target: tuple[str, int],
         dialler: str | Callable[[tuple[str, int]], str | None],
@@ -185,7 +185,7 @@ class Proxy:
         framing: Framing | None,
         dice: random.Random,
     ) -> None:
-        self.weather = weather
+        self.network = network
         self.target = target
         self._destination = destination
         self._dialler = dialler
@@ -214,7 +214,7 @@ class Proxy:
 
     def pipe(self, source: str, destination: str, on_ended: Callable[[], None]) -> Pipe:
         """A direction of a new connection."""
-        path = self.weather.path(source, destination)
+        path = self.network.path(source, destination)
         late = self._late.setdefault((source, destination), Late(path))
         return Pipe(path, late, self._framing, self._dice, on_ended)
 

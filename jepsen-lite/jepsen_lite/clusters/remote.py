@@ -14,8 +14,8 @@ from coord_client import connect
 from coord_client.tls import ReloadingContext
 from jepsen_lite.clusters import watching
 from jepsen_lite.clusters.cluster import Cluster, ClusterError
+from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.process import ServerProcess
-from jepsen_lite.clusters.weather import Weather
 
 CLEAN_WITHIN_S: Final = 30.0
 
@@ -43,7 +43,7 @@ class RemoteCluster(Cluster):
 
     def __init__(self, hosts: str, run: str, tls: tuple[str, str, str, str] | None = None) -> None:
         """``run``: a name that no other run has. ``tls``: directory, CA, certificate and key."""
-        self.weather = Weather()
+        self.network = NetworkState()
         addresses = [address for address in hosts.split(",") if address]
         if not addresses:
             raise ClusterError("--cluster remote requires --hosts HOST:PORT,…")

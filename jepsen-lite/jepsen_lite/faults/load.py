@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from jepsen_lite.clients.store import RefusedError, Store, StoreError
 from jepsen_lite.clusters.cluster import Ability, Cluster
-from jepsen_lite.clusters.weather import CLIENTS
+from jepsen_lite.clusters.network_state import CLIENTS
 from jepsen_lite.faults.fault import Fault, NoEffectError, names
 
 FIRST_WORKER = 10_000
@@ -104,7 +104,7 @@ class Stampede(_Crowd):
     async def _break(self) -> None:
         while True:
             await asyncio.sleep(1.0)
-            self.done += self.cluster.weather.reset(lambda ends: ends[0] == CLIENTS)
+            self.done += self.cluster.network.reset(lambda ends: ends[0] == CLIENTS)
 
     async def verify(self) -> str:
         if not self.done:

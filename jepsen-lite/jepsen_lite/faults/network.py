@@ -7,13 +7,13 @@ import random
 from typing import ClassVar
 
 from jepsen_lite.clusters.cluster import Ability, Cluster
-from jepsen_lite.clusters.weather import CLIENTS, CUT, Conditions, Path
+from jepsen_lite.clusters.network_state import CLIENTS, CUT, Conditions, Path
 from jepsen_lite.faults.fault import Fault, NoEffectError, names
 from jepsen_lite.faults.partitions import between
 from jepsen_lite.faults.targets import choose
 
 
-class _Weather(Fault):
+class _BadConditions(Fault):
     """Bad conditions on every way between some nodes and the others."""
 
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
@@ -32,13 +32,13 @@ class _Weather(Fault):
     async def start(self) -> list[str]:
         nodes = await choose(self.word(), self.cluster, self.dice)
         pairs = between(names(nodes), names(list(self.cluster.nodes)))
-        self._paths = [self.cluster.weather.path(*pair) for pair in sorted(pairs)]
-        self.cluster.weather.lay(self, dict.fromkeys(pairs, self.conditions))
+        self._paths = [self.cluster.network.path(*pair) for pair in sorted(pairs)]
+        self.cluster.network.lay(self, dict.fromkeys(pairs, self.conditions))
         self._before = self._count()
         return names(nodes)
 
     def _count(self) -> int:
-        self.cluster.weather.measure()
+        self.cluster.network.measure()
         return sum(getattr(path, self.counter) for path in self._paths)
 
     async def verify(self) -> str:
@@ -48,10 +48,10 @@ class _Weather(Fault):
         return f"{hits} messages were {self.done} on {len(self._paths)} links"
 
     async def stop(self) -> None:
-        self.cluster.weather.lay(self, {})
+        self.cluster.network.lay(self, {})
 
 
-class Delay(_Weather):
+class Delay(_BadConditions):
     """100 ± 50 ms on each way."""
 
     name = "delay"
@@ -62,7 +62,7 @@ class Delay(_Weather):
     done = "delayed"
 
 
-class Bandwidth(_Weather):
+class Bandwidth(_BadConditions):
     """A thin line."""
 
     name = "bandwidth"
@@ -73,7 +73,7 @@ class Bandwidth(_Weather):
     done = "throttled"
 
 
-class Drop(_Weather):
+class Drop(_BadConditions):
     """Messages are lost within connections."""
 
     name = "drop"
@@ -84,7 +84,7 @@ class Drop(_Weather):
     done = "dropped"
 
 
-class Loss(_Weather):
+class Loss(_BadConditions):
     """Packets are lost: TCP hides that, and is slow."""
 
     name = "packet-loss"
@@ -95,7 +95,7 @@ class Loss(_Weather):
     done = "dropped as packets"
 
 
-class Duplicate(_Weather):
+class Duplicate(_BadConditions):
     """Messages arrive twice, the second time later, also over another connection."""
 
     name = "duplicate"
@@ -106,7 +106,7 @@ class Duplicate(_Weather):
     done = "duplicated"
 
 
-class Reorder(_Weather):
+class Reorder(_BadConditions):
     """Messages are overtaken."""
 
     name = "reorder"
@@ -138,12 +138,12 @@ class Reset(Fault):
         return names(nodes)
 
     async def _break(self, struck: frozenset[str]) -> None:
-        weather = self.cluster.weather
+        network = self.cluster.network
         while True:
-            weather.lay(self, {(name, CLIENTS): CUT for name in struck})
+            network.lay(self, {(name, CLIENTS): CUT for name in struck})
             await asyncio.sleep(self.dice.uniform(0.01, 0.1))
-            self._broken += weather.reset(lambda ends: bool(struck & set(ends)))
-            weather.lay(self, {})
+            self._broken += network.reset(lambda ends: bool(struck & set(ends)))
+            network.lay(self, {})
             await asyncio.sleep(self.dice.uniform(0.1, 1.0))
 
     async def verify(self) -> str:
@@ -156,4 +156,4 @@ class Reset(Fault):
             self._breaking.cancel()
             await asyncio.gather(self._breaking, return_exceptions=True)
             self._breaking = None
-        self.cluster.weather.lay(self, {})
+        self.cluster.network.lay(self, {})

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any, ClassVar
 
 from jepsen_lite.clusters.cluster import Ability, Cluster
-from jepsen_lite.clusters.weather import CLIENTS, CUT, Path
+from jepsen_lite.clusters.network_state import CLIENTS, CUT, Path
 from jepsen_lite.faults.fault import Fault, NoEffectError, names
 from jepsen_lite.faults.targets import choose
 
@@ -37,14 +37,14 @@ class _Cut(Fault):
 
     def cut(self, pairs: set[Pair]) -> None:
         """Cut these ways, and none that this fault has cut before."""
-        self.cluster.weather.lay(self, dict.fromkeys(pairs, CUT))
-        self._before = {pair: _counts(self.cluster.weather.path(*pair)) for pair in pairs}
+        self.cluster.network.lay(self, dict.fromkeys(pairs, CUT))
+        self._before = {pair: _counts(self.cluster.network.path(*pair)) for pair in pairs}
 
     async def verify(self) -> str:
         tried = 0
-        self.cluster.weather.measure()
+        self.cluster.network.measure()
         for pair, (crossed, held) in self._before.items():
-            path = self.cluster.weather.path(*pair)
+            path = self.cluster.network.path(*pair)
             now_crossed, now_held = _counts(path)
             if now_crossed != crossed:
                 lost = f"{now_crossed - crossed} bytes"

@@ -77,8 +77,8 @@ class SimLogWriter:
 
     def _begin(self) -> None:
         self._writing, self._queue = self._queue, []
-        kernel, weather = self._process.kernel, self.conditions
-        took_us = spread(self._stream, weather.write_us_min, weather.write_us_max)
+        kernel, conditions = self._process.kernel, self.conditions
+        took_us = spread(self._stream, conditions.write_us_min, conditions.write_us_max)
         took_us = max(took_us, self.stalled_until_us - kernel.now_us)
         kernel.schedule(took_us, self._durable, self._process)
         if self.lies:

@@ -286,8 +286,8 @@ class Network:
 
     def delay_us(self) -> int:
         """How long the next item takes, one way."""
-        weather = self.conditions
-        return spread(self.stream, weather.delay_us_min, weather.delay_us_max)
+        conditions = self.conditions
+        return spread(self.stream, conditions.delay_us_min, conditions.delay_us_max)
 
     def due_us(self, frm: str, to: str) -> int:
         """When an item sent now from ``frm`` arrives at ``to``, if nothing is ahead of it."""

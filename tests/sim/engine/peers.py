@@ -86,12 +86,12 @@ class SimTransport:
         link = self._outgoing.get(int(to))
         if link is None or link.standing is not Standing.MEMBER:
             return False
-        weather = self._network.conditions
-        if weather.drop_ppm and self._happens(weather.drop_ppm):
+        conditions = self._network.conditions
+        if conditions.drop_ppm and self._happens(conditions.drop_ppm):
             return False
         batch = encode_batch(messages)
-        late = self._happens(weather.reorder_ppm)
-        if late or self._happens(weather.duplicate_ppm):
+        late = self._happens(conditions.reorder_ppm)
+        if late or self._happens(conditions.duplicate_ppm):
             self._send_later(link.hello, batch)
         if not late:
             link.end.write(batch)

@@ -165,7 +165,7 @@ def _lossy(strike: Strike) -> None:
         duplicate_ppm=strike.stream.choice(chances),
         reorder_ppm=strike.stream.choice(chances),
     )
-    strike.later(cluster.usual_weather)
+    strike.later(cluster.restore_conditions)
 
 
 TABLE: Final[dict[str, Callable[[Strike], None]]] = {

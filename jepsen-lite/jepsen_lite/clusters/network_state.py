@@ -105,7 +105,7 @@ def _together(layers: Iterable[Conditions]) -> Conditions:
     )
 
 
-class Weather:
+class NetworkState:
     """All paths of a cluster."""
 
     def __init__(self) -> None:
