@@ -483,10 +483,10 @@ def _hidden(views: Sequence[NodeView], voting: Sequence[NodeView], leader: int) 
 
     Their advertised addresses often work only inside a container network.
     """
-    witnesses = [view for view in voting if view.id == leader] or voting
+    reporters = [view for view in voting if view.id == leader] or voting
     linked = {
         member.id
-        for view in witnesses
+        for view in reporters
         if leader and view.leader == leader
         for member in _linked(view, views)
         if not member.is_silent
@@ -494,13 +494,13 @@ def _hidden(views: Sequence[NodeView], voting: Sequence[NodeView], leader: int) 
     return linked - {view.id for view in views}
 
 
-def _linked(witness: NodeView, views: Sequence[NodeView]) -> list[MemberView]:
-    """The members that are connected to ``witness``. One that refused our own connection is
+def _linked(reporter: NodeView, views: Sequence[NodeView]) -> list[MemberView]:
+    """The members that are connected to ``reporter``. One that refused our own connection is
     probably down, and only the leader is believed about it."""
     refused = _refused(views)
     return [
         member
-        for member in witness.members
+        for member in reporter.members
         if member.reachable and (member.lag is not None or member.client not in refused)
     ]
 

@@ -245,7 +245,7 @@ def test_user_text_stays_text(tmp_path, capsys):
 
 @pytest.mark.long
 @pytest.mark.needs("playwright", "chromium")
-def test_page_folds_the_rest_away(tmp_path):
+def test_page_collapses_the_rest(tmp_path):
     """On a phone the violation fits the first screen, and a finding's link opens the timeline."""
     playwright = pytest.importorskip("playwright.sync_api")
     _run(tmp_path, _history(), "report")

@@ -7,7 +7,7 @@ import pytest
 
 from jepsen_lite.replay.codes import NO_AUTH, NO_NODE, NODE_EXISTS
 from tests.sim.accounts_model import ACCESS, password_key
-from tests.sim.checkers import accounts, witness
+from tests.sim.checkers import accounts, revision_order
 from tests.sim.checkers.accounts import AUTH_FAILED
 from tests.sim.handmade import Handmade
 from tests.sim.history import AccountRequest, Login, SessionLife
@@ -52,7 +52,7 @@ def made():
 
 def _found(made):
     made.history.replay = None
-    return names_in(accounts.check(made.history) + witness.check(made.history))
+    return names_in(accounts.check(made.history) + revision_order.check(made.history))
 
 
 def _new_password(made):
@@ -138,4 +138,4 @@ def test_roles_restrict_reads_and_writes(made, path, is_revoked):
 
     write.code = 0
 
-    assert _found(made) == ("witness/read", "witness/answer")
+    assert _found(made) == ("revision_order/read", "revision_order/answer")

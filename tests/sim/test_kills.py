@@ -8,7 +8,7 @@ import pytest
 
 from tests.sim import library, programs
 from tests.sim.app_client import AppClient
-from tests.sim.checkers import exactly_once, witness
+from tests.sim.checkers import exactly_once, revision_order
 from tests.sim.cluster import Cluster
 from tests.sim.engine.kernel import US_PER_S
 from tests.sim.kills import POINTS, Killer
@@ -50,5 +50,5 @@ def test_a_counter_is_exact_through_kills(seed: int, monkeypatch: pytest.MonkeyP
     assert cluster.final.sequence is not None
     history = cluster.history
     assert exactly_once.check_sequence(history, programs.SEQUENCE, cluster.final.sequence) == []
-    assert witness.check(history) == []
+    assert revision_order.check(history) == []
     assert all(killer.fired[point] >= KILLS_PER_POINT_MIN for point in POINTS), killer.fired

@@ -40,11 +40,11 @@ def test_findings_have_stable_names() -> None:
     """Invariants, rules of checkers and progress: without numbers and nodes."""
     problems = [
         "InvariantViolation: one-vote-per-term: n1 voted for 2 and 3 in term 7",
-        "witness/real-time: c1 …",
+        "revision_order/real-time: c1 …",
         "Stuck: no cluster to converge within 24 s",
     ]
 
-    assert names_in(problems) == ("one-vote-per-term", "witness/real-time", "progress")
+    assert names_in(problems) == ("one-vote-per-term", "revision_order/real-time", "progress")
     assert signature(problems) == "one-vote-per-term"
 
 

@@ -34,7 +34,7 @@ def in_force(plan: Plan) -> Iterator[None]:
         (applier, "APPLY_ENTRIES_MAX", knobs.apply_entries),
         (window, "NODE_WRITES_IN_FLIGHT_MAX", knobs.node_writes_in_flight),
         (state_machine, "apply_command", upgrade.apply_command),
-        (retention, "_fold", upgrade.fold_sessions),
+        (retention, "_fold", upgrade.checkpoint_sessions),
         (memory_store, "StateMachine", upgrade.open_machine),
     ]
     if knobs.part_bytes < notify.PART_BYTES_MAX:

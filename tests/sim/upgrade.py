@@ -79,17 +79,17 @@ def apply_command(run: Run, index: int, payload: bytes) -> Steps:
 
 # --- the wider record ---------------------------------------------------------------------------
 
-_fold_narrow: Final = retention._fold
+_checkpoint_narrow: Final = retention._fold
 
 
-def fold_sessions(run: Run) -> Steps:
+def checkpoint_sessions(run: Run) -> Steps:
     """Write the sessions that changed since the last fold, as the version that applies does.
 
     The next one writes exactly those that changed since the last regular fold. Replicas of this
     version may differ in which rows they write once more, which would change their width there.
     """
     if not isinstance(run.limits, NextLimits):
-        yield from _fold_narrow(run)
+        yield from _checkpoint_narrow(run)
         return
     last = retention.last_fold(run.index - 1)
     run.sessions.fold(run.index)

@@ -89,7 +89,7 @@ class Barrier:
                 current = await self._dir.stat(_CLOSED)
 
 
-class _Witness:
+class _SeenParticipants:
     """Remembers the participants that have been present since this one entered.
 
     A revert can bring back the ``round`` of an earlier path, whose numbers are being issued again.
@@ -176,7 +176,7 @@ class DoubleBarrier:
     async def _enter(self) -> tuple[Hold, int] | None:
         prefix, mode = f"p{self._parties}-", CreateMode.EPHEMERAL_SEQUENTIAL
         with contextlib.closing(self._client.watch(self._dir.path, recursive=True)) as stream:
-            witness = _Witness(stream, self._parties)
+            seen = _SeenParticipants(stream, self._parties)
             async with self._dir.ephemeral(prefix, mode=mode) as own:
                 number = sequence_of(own.path)
                 while True:
@@ -184,12 +184,12 @@ class DoubleBarrier:
                     present = await self._participants()
                     if number not in present or not await self._is_ours(own):
                         break
-                    if number <= last and witness.confirms(last, present):
+                    if number <= last and seen.confirms(last, present):
                         return Hold(self._client, own, own.path), last
                     await self._start_round(own, present, last if last < number else -1, revision)
-                    await witness.wait()
+                    await seen.wait()
                 last, _ = await self._round()
-                if number > last or not witness.confirms(last, ()):
+                if number > last or not seen.confirms(last, ()):
                     raise NoNodeError(own.path)  # Not counted yet, so Directory.run enters again.
                 return None
 

@@ -1,7 +1,7 @@
 """Judges of a run. Each takes a history and returns what is wrong with it, as sentences.
 
-- ``witness``: the order the service claims is a legal one (replay against the independent model,
-  then a sweep over real time). Passing it proves linearizability.
+- ``revision_order``: the order the service claims is a legal one (replay against the independent
+  model, then a sweep over real time). Passing it proves linearizability.
 - ``exactly_once``: counters and sequential nodes add up.
 - ``sessions``: nobody expired early, nobody told so falsely, ephemerals live as their sessions.
 - ``registers``: jepsen-lite's search for a legal order that does not believe the claimed one.
@@ -23,9 +23,9 @@ from tests.sim.checkers import (
     exactly_once,
     fencing,
     registers,
+    revision_order,
     sessions,
     watches,
-    witness,
 )
 from tests.sim.history import History
 
@@ -33,7 +33,7 @@ Checker = Callable[[History], list[str]]
 
 CHECKERS: Final[tuple[tuple[str, Checker], ...]] = (
     ("clients", lambda history: history.breaches),
-    ("witness", witness.check),
+    ("revision_order", revision_order.check),
     ("exactly_once", exactly_once.check),
     ("sessions", sessions.check),
     ("registers", registers.check),
@@ -49,7 +49,7 @@ def judge(history: History) -> list[str]:
 
     A log that is none is all there is to say: nothing can be replayed.
     """
-    broken = witness.check_log(history.log)
+    broken = revision_order.check_log(history.log)
     if broken:
         return [*history.breaches, *broken]
     return [problem for _, check in CHECKERS for problem in check(history)]

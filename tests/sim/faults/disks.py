@@ -84,7 +84,7 @@ def _tree_error(strike: Strike) -> None:
     strike.at(strike.length_us + strike.stream.randrange(2 * US_PER_S), mend)
 
 
-def _fold_error(strike: Strike) -> None:
+def _flush_error(strike: Strike) -> None:
     """The tree in use cannot be committed to; snapshots are written, sent and installed."""
     member = strike.whom()
     member.disk.fail_tree(StorageError("tree: Input/output error"))
@@ -96,6 +96,6 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     "disk-error": _error,
     "disk-full": _full,
     "tree-error": _tree_error,
-    "fold-error": _fold_error,
+    "fold-error": _flush_error,
     "tree-lost": _tree_lost,
 }

@@ -11,7 +11,7 @@ const CONTEXT = 3;
 export function difference(left, right) {
   const a = left?.split("\n") ?? [];
   const b = right?.split("\n") ?? [];
-  return folded(numbered(alignment(a, b), a, b));
+  return collapsed(numbered(alignment(a, b), a, b));
 }
 
 /** The steps that turn the lines `a` into the lines `b`: "same", "added" or "removed". */
@@ -92,7 +92,7 @@ function search(a, b) {
 }
 
 /** Leave out the inside of long runs of equal lines. */
-function folded(lines) {
+function collapsed(lines) {
   const isNear = lines.map(() => false);
   for (const [at, line] of lines.entries()) {
     if (line.kind === "same") continue;

@@ -43,9 +43,11 @@ def check_log(log: list[Committed]) -> list[str]:
     term = 0
     for at, entry in enumerate(log, 1):
         if entry.index != at:
-            problems.append(f"witness/log: entry {entry.index} stands at place {at}")
+            problems.append(f"revision_order/log: entry {entry.index} stands at place {at}")
         if entry.term < term:
-            problems.append(f"witness/log: term falls from {term} to {entry.term} at {entry.index}")
+            problems.append(
+                f"revision_order/log: term falls from {term} to {entry.term} at {entry.index}"
+            )
         term = max(term, entry.term)
     return problems
 
@@ -72,12 +74,13 @@ def _replay(history: History) -> tuple[Executed, list[str]]:
         key = (answer.session, answer.epoch, answer.seq)
         if key in executed:
             problems.append(
-                f"witness/twice: {key} executed at {executed[key].index} and {entry.index}"
+                f"revision_order/twice: {key} executed at {executed[key].index} and {entry.index}"
             )
         executed[key] = answer
     at = _check_reads(history, model, reads, at, problems)
     problems += [
-        f"witness/future: {op} names a revision after the log's end {last}" for op in reads[at:]
+        f"revision_order/future: {op} names a revision after the log's end {last}"
+        for op in reads[at:]
     ]
     return executed, problems
 
@@ -96,7 +99,8 @@ def _check_reads(
         code, body = answer_to(model.tree, op) if _has_role(history, model, op) else (NO_AUTH, ())
         if op.code != code or (code == 0 and _plain(op.body[: len(body)]) != _plain(body)):
             problems.append(
-                f"witness/read: {op} got {op.body!r:.120}, the model says {code} {body!r:.120}"
+                f"revision_order/read: {op} got {op.body!r:.120}, "
+                f"the model says {code} {body!r:.120}"
             )
         at += 1
     return at
@@ -130,15 +134,17 @@ def _check_writes(ops: list[Op], executed: Executed) -> list[str]:
             answer = at_index.get((op.session, op.revision))
         if op.outcome is Outcome.FAIL:
             if answer is not None and _same_request(op, answer):
-                problems.append(f"witness/phantom: {op} is in the log at {answer.index}")
+                problems.append(f"revision_order/phantom: {op} is in the log at {answer.index}")
         elif answer is None:
-            problems.append(f"witness/lost: {op} was acknowledged and is not in the log")
+            problems.append(f"revision_order/lost: {op} was acknowledged and is not in the log")
         elif op.revision not in (answer.index, UNKNOWN_REVISION):
-            problems.append(f"witness/revision: {op} executed at {answer.index}")
+            problems.append(f"revision_order/revision: {op} executed at {answer.index}")
         elif answer.code != op.code:
-            problems.append(f"witness/answer: {op}, the model says code {answer.code}")
+            problems.append(f"revision_order/answer: {op}, the model says code {answer.code}")
         elif answer.code == 0 and not _told(op, answer):
-            problems.append(f"witness/answer: {op} got {op.body!r:.120}, not {answer.body!r:.120}")
+            problems.append(
+                f"revision_order/answer: {op} got {op.body!r:.120}, not {answer.body!r:.120}"
+            )
     return problems
 
 
@@ -164,7 +170,7 @@ def _check_invoked(history: History, executed: Executed) -> list[str]:
     for op in history.ops:
         if op.is_write and op.seq and op.outcome is not Outcome.FAIL:
             if (op.session, op.seq) in asked:
-                problems.append(f"witness/client: {op} reuses a sequence number")
+                problems.append(f"revision_order/client: {op} reuses a sequence number")
             asked[op.session, op.seq] = op
     for key, answer in executed.items():
         life = history.sessions.get(answer.session)
@@ -175,10 +181,13 @@ def _check_invoked(history: History, executed: Executed) -> list[str]:
         else:
             found = asked.get((answer.session, answer.seq))
         if found is None:
-            problems.append(f"witness/unasked: {key} executed at {answer.index}, nobody sent it")
+            problems.append(
+                f"revision_order/unasked: {key} executed at {answer.index}, nobody sent it"
+            )
         elif not _same_request(found, answer):
             problems.append(
-                f"witness/garbled: {found} executed as {answer.kind} {answer.arguments!r:.120}"
+                f"revision_order/garbled: {found} executed as "
+                f"{answer.kind} {answer.arguments!r:.120}"
             )
     return problems
 
@@ -242,7 +251,7 @@ def _check_real_time(ops: list[Op]) -> list[str]:
         if newest is None:
             continue
         if op.revision < newest.revision or (op.is_write and op.revision == newest.revision):
-            problems.append(f"witness/stale: {op} was invoked after {newest}")
+            problems.append(f"revision_order/stale: {op} was invoked after {newest}")
     return problems
 
 
@@ -255,7 +264,7 @@ def _check_session_order(ops: list[Op]) -> list[str]:
             continue
         before = last.get(op.session)
         if before is not None and before.revision > op.revision:
-            problems.append(f"witness/session-order: {op} follows {before}")
+            problems.append(f"revision_order/session-order: {op} follows {before}")
         last[op.session] = op
     return problems
 
@@ -270,7 +279,7 @@ def _check_client_order(ops: list[Op]) -> list[str]:
             continue
         before = last.get(op.session)
         if before is not None and before.seq > op.seq:
-            problems.append(f"witness/client-order: {op} was asked for after {before}")
+            problems.append(f"revision_order/client-order: {op} was asked for after {before}")
         last[op.session] = op
     return problems
 
@@ -288,6 +297,6 @@ def _check_final_tree(history: History) -> list[str]:
         held = history.final_tree.get(path)
         if held != wanted.get(path):
             problems.append(
-                f"witness/state: {path} is {held!r:.120}, not {wanted.get(path)!r:.120}"
+                f"revision_order/state: {path} is {held!r:.120}, not {wanted.get(path)!r:.120}"
             )
     return problems

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from jepsen_lite.replay.codes import SET
-from tests.sim.checkers import witness
+from tests.sim.checkers import revision_order
 from tests.sim.handmade import Handmade, entry
 from tests.sim.history import Op, Outcome, SessionLife
 
@@ -32,7 +32,7 @@ def _of_kind(made: Handmade, kind: str) -> list[Op]:
 
 def test_a_legal_history_passes() -> None:
     """Writes, refused writes and reads in the claimed order raise nothing."""
-    assert witness.check(_legal().history) == []
+    assert revision_order.check(_legal().history) == []
 
 
 def test_the_tree_that_the_log_makes_passes() -> None:
@@ -40,7 +40,7 @@ def test_the_tree_that_the_log_makes_passes() -> None:
     made = _legal()
     made.history.final_tree = {p: (n.data, n.stat()) for p, n in made.model.tree.nodes.items()}
 
-    assert witness.check(made.history) == []
+    assert revision_order.check(made.history) == []
 
 
 def test_an_unknown_outcome_may_have_happened_or_not() -> None:
@@ -49,7 +49,7 @@ def test_an_unknown_outcome_may_have_happened_or_not() -> None:
     _of_kind(made, "set")[-1].outcome = Outcome.INFO
     made.history.ops.append(Op("c9", made.session, 99, "set", ("/r", b"?", -1)))
 
-    assert witness.check(made.history) == []
+    assert revision_order.check(made.history) == []
 
 
 def _lose_acknowledged(made: Handmade) -> None:
@@ -180,7 +180,10 @@ def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem:
 
     spoil(made)
 
-    assert any(found.startswith(f"witness/{problem}: ") for found in witness.check(made.history))
+    assert any(
+        found.startswith(f"revision_order/{problem}: ")
+        for found in revision_order.check(made.history)
+    )
 
 
 def test_a_write_of_a_dead_generation_has_no_effect() -> None:
@@ -215,12 +218,12 @@ def _unnumbered() -> Handmade:
 def test_writes_without_numbers_are_found_by_their_place() -> None:
     """Where the answer was lost, by what was asked for; it need not have happened."""
     made = _unnumbered()
-    assert witness.check(made.history) == []
+    assert revision_order.check(made.history) == []
     made.history.ops.insert(
         2, Op("c1", made.session, 0, "set", ("/r", b"never came", -1), invoke_us=1)
     )
 
-    assert witness.check(made.history) == []
+    assert revision_order.check(made.history) == []
 
 
 def _asked_for_by_nobody(made: Handmade) -> None:
@@ -256,4 +259,7 @@ def test_false_writes_without_numbers_are_named(
 
     spoil(made)
 
-    assert any(found.startswith(f"witness/{problem}: ") for found in witness.check(made.history))
+    assert any(
+        found.startswith(f"revision_order/{problem}: ")
+        for found in revision_order.check(made.history)
+    )
