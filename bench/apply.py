@@ -58,7 +58,7 @@ class Bench:
         if options.what == "multi":
             sets = [tuple(self._set(options.keys) for _ in range(10)) for _ in range(options.batch)]
             return [self.command(requests.Multi(ten)) for ten in sets]
-        paths = [f"/b/c{number}-{place}" for place in range(options.batch)]
+        paths = [f"/b/c{number}-{position}" for position in range(options.batch)]
         return [self.command(requests.Create(path, DATA, OPEN, 0, 0)) for path in paths]
 
     def _set(self, keys: int) -> requests.Set:

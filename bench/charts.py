@@ -83,17 +83,17 @@ def ratios(rows: Sequence[Row]) -> str:
     span = math.log2(most / least)
     bottom = TOP + STEP * len(bars)
 
-    def place(value: float) -> float:
+    def locate(value: float) -> float:
         return LEFT + math.log2(value / least) / span * (WIDTH - LEFT - RIGHT)
 
     parts = [_text(16, 28, RATIOS_TITLE, kind="title"), *_legend(bars)]
     for power in range(round(span) + 1):
         value = least * 2**power
         kind = "one" if value == 1 else "grid"
-        parts.append(_line(place(value), TOP - 6, place(value), bottom, kind))
-        parts.append(_text(place(value), bottom + 18, f"{value:g}×", "middle", "faint"))
+        parts.append(_line(locate(value), TOP - 6, locate(value), bottom, kind))
+        parts.append(_text(locate(value), bottom + 18, f"{value:g}×", "middle", "faint"))
     for at, row in enumerate(bars):
-        parts += _bars(row, TOP + STEP * at, place)
+        parts += _bars(row, TOP + STEP * at, locate)
     return document(WIDTH, bottom + 34, RATIOS_TITLE, parts)
 
 
@@ -106,11 +106,11 @@ def _legend(rows: Sequence[Row]) -> list[str]:
     ]
 
 
-def _bars(row: Row, top: float, place: Callable[[float], float]) -> list[str]:
+def _bars(row: Row, top: float, locate: Callable[[float], float]) -> list[str]:
     parts = [_text(LEFT - 10, top + BAR + 5, row.metric.label, "end")]
     for build, advantage in _advantages(row).items():
         at = list(BUILDS).index(build)
-        start, end = sorted((place(1.0), place(advantage)))
+        start, end = sorted((locate(1.0), locate(advantage)))
         box = f'x="{start:.1f}" y="{top + at * (BAR + 2):.1f}" width="{max(end - start, 1):.1f}"'
         parts.append(f'<rect {box} height="{BAR}" rx="2" class="dot{at}"/>')
     return parts
@@ -184,18 +184,18 @@ def _panel(panel: Panel) -> list[str]:
         return [_text(16, 20, panel.title)]
     across, up = _scale([x for x, _ in points]), _scale([y for _, y in points])
 
-    def place(x: float, y: float) -> tuple[float, float]:
+    def locate(x: float, y: float) -> tuple[float, float]:
         return (
             PLOT_LEFT + _share(x, across) * PLOT_WIDTH,
             PLOT_TOP + (1 - _share(y, up)) * PLOT_HEIGHT,
         )
 
     parts = [_text(16, 18, panel.title, kind="title"), _text(16, 36, panel.y_label, kind="faint")]
-    parts += _axes(across, up, place)
+    parts += _axes(across, up, locate)
     middle = PLOT_LEFT + PLOT_WIDTH / 2
     parts.append(_text(middle, PLOT_TOP + PLOT_HEIGHT + 36, panel.x_label, "middle", "faint"))
     for number, series in enumerate(panel.series):
-        parts += _curve(number, [place(*point) for point in series.points])
+        parts += _curve(number, [locate(*point) for point in series.points])
         if len(panel.series) > 1:
             x = PLOT_LEFT + PLOT_WIDTH - NAME_WIDTH * (len(panel.series) - 1 - number)
             parts.append(_text(x, 18, series.name, "end", f"dot{number % 3}"))
@@ -203,15 +203,15 @@ def _panel(panel: Panel) -> list[str]:
 
 
 def _axes(
-    across: Bounds, up: Bounds, place: Callable[[float, float], tuple[float, float]]
+    across: Bounds, up: Bounds, locate: Callable[[float, float], tuple[float, float]]
 ) -> list[str]:
     parts = []
     for value in _powers(up):
-        x, y = place(across[0], value)
+        x, y = locate(across[0], value)
         parts.append(_line(x, y, x + PLOT_WIDTH, y, "grid"))
         parts.append(_text(x - 6, y + 4, brief(value), "end", "faint"))
     for value in _powers(across):
-        x, y = place(value, up[0])
+        x, y = locate(value, up[0])
         parts.append(_text(x, y + 18, brief(value), "middle", "faint"))
     return parts
 
@@ -221,8 +221,8 @@ def _powers(bounds: Bounds) -> list[float]:
     return [10.0**power for power in range(first, last + 1)]
 
 
-def _curve(number: int, places: Sequence[tuple[float, float]]) -> list[str]:
+def _curve(number: int, coordinates: Sequence[tuple[float, float]]) -> list[str]:
     kind = number % 3
-    track = " ".join(f"{x:.1f},{y:.1f}" for x, y in places)
-    dots = [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" class="dot{kind}"/>' for x, y in places]
+    track = " ".join(f"{x:.1f},{y:.1f}" for x, y in coordinates)
+    dots = [f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" class="dot{kind}"/>' for x, y in coordinates]
     return [f'<polyline points="{track}" class="curve line{kind}"/>', *dots]

@@ -54,10 +54,10 @@ def copy_without(directory: Path) -> None:
     for name, lines in COUNTING.items():
         source = (directory / name).read_text(encoding="utf-8").splitlines()
         for line in lines:
-            places = [at for at, text in enumerate(source) if text.strip() == line]
-            if len(places) != 1:
-                raise ValueError(f"{name} has the line {line!r} {len(places)} times")
-            del source[places[0]]
+            positions = [at for at, text in enumerate(source) if text.strip() == line]
+            if len(positions) != 1:
+                raise ValueError(f"{name} has the line {line!r} {len(positions)} times")
+            del source[positions[0]]
         (directory / name).write_text("\n".join(source) + "\n", encoding="utf-8")
 
 

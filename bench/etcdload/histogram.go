@@ -15,12 +15,12 @@ type histogram struct {
 }
 
 func (h *histogram) add(value uint64) {
-	place := value
+	bucket := value
 	if value >= steps {
 		shift := uint64(bits.Len64(value)) - 1 - stepBits
-		place = (shift+1)*steps + (value>>shift)&(steps-1)
+		bucket = (shift+1)*steps + (value>>shift)&(steps-1)
 	}
-	h.buckets[place]++
+	h.buckets[bucket]++
 	h.count++
 	if value > h.max {
 		h.max = value
@@ -28,8 +28,8 @@ func (h *histogram) add(value uint64) {
 }
 
 func (h *histogram) merge(other *histogram) {
-	for place, n := range other.buckets {
-		h.buckets[place] += n
+	for bucket, n := range other.buckets {
+		h.buckets[bucket] += n
 	}
 	h.count += other.count
 	if other.max > h.max {
@@ -41,12 +41,12 @@ func (h *histogram) merge(other *histogram) {
 // bucket's floor.
 func (h *histogram) quantile(q float64) uint64 {
 	wanted, seen := uint64(q*float64(h.count)), uint64(0)
-	for place, n := range h.buckets {
+	for bucket, n := range h.buckets {
 		if seen += uint64(n); seen > wanted {
-			if place < steps {
-				return uint64(place)
+			if bucket < steps {
+				return uint64(bucket)
 			}
-			return uint64(steps+place%steps) << (place/steps - 1)
+			return uint64(steps+bucket%steps) << (bucket/steps - 1)
 		}
 	}
 	return h.max

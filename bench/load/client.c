@@ -28,9 +28,9 @@ static uint32_t in_flight(const client *c)
     return c->head - c->tail;
 }
 
-static slot *slot_at(client *c, uint32_t place)
+static slot *slot_at(client *c, uint32_t position)
 {
-    return &c->ring[place % ring_slots()];
+    return &c->ring[position % ring_slots()];
 }
 
 static uint64_t next_random(client *c)
@@ -210,9 +210,9 @@ static bool greeted(client *c, reader *r, uint64_t now)
         return false;
     c->phase = UP;
     c->pinged_ns = now;
-    for (uint32_t place = c->tail; place != c->head; place++) {
-        slot_at(c, place)->again = true;
-        send_slot(c, slot_at(c, place));
+    for (uint32_t position = c->tail; position != c->head; position++) {
+        slot_at(c, position)->again = true;
+        send_slot(c, slot_at(c, position));
     }
     while (may_issue() && in_flight(c) < options.depth)
         issue(c, now);

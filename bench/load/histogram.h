@@ -14,13 +14,13 @@ typedef struct {
 
 static inline void histogram_add(histogram *h, uint64_t value)
 {
-    unsigned place = (unsigned)value;
+    unsigned bucket = (unsigned)value;
     if (value >= STEPS) {
         unsigned power = 63u - (unsigned)__builtin_clzll(value);
         unsigned shift = power - STEP_BITS;
-        place = (shift + 1) * STEPS + (unsigned)((value >> shift) & (STEPS - 1));
+        bucket = (shift + 1) * STEPS + (unsigned)((value >> shift) & (STEPS - 1));
     }
-    h->buckets[place]++;
+    h->buckets[bucket]++;
     h->count++;
     if (value > h->max)
         h->max = value;
@@ -30,13 +30,13 @@ static inline void histogram_add(histogram *h, uint64_t value)
 static inline uint64_t histogram_quantile(const histogram *h, double q)
 {
     uint64_t wanted = (uint64_t)(q * (double)h->count), seen = 0;
-    for (unsigned place = 0; place < (POWERS + 1) * STEPS; place++) {
-        seen += h->buckets[place];
+    for (unsigned bucket = 0; bucket < (POWERS + 1) * STEPS; bucket++) {
+        seen += h->buckets[bucket];
         if (seen > wanted) {
-            if (place < STEPS)
-                return place;
-            unsigned shift = place / STEPS - 1;
-            return (uint64_t)(STEPS + place % STEPS) << shift;
+            if (bucket < STEPS)
+                return bucket;
+            unsigned shift = bucket / STEPS - 1;
+            return (uint64_t)(STEPS + bucket % STEPS) << shift;
         }
     }
     return h->max;

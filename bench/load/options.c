@@ -10,7 +10,7 @@ settings options = {
     .level_name = "session", .root = "/bench",
 };
 
-static int place_of(const char *name, const char *const *names, const char *what)
+static int index_of(const char *name, const char *const *names, const char *what)
 {
     for (int i = 0; names[i] != NULL; i++)
         if (strcmp(name, names[i]) == 0)
@@ -50,14 +50,14 @@ static void take(int letter, char *text)
     switch (letter) {
     case 's': options.hosts = resolve(text, options.host); break;
     case 'P':
-        options.wire = place_of(text, wires, "wire") ? &zookeeper_wire : &native_wire;
+        options.wire = index_of(text, wires, "wire") ? &zookeeper_wire : &native_wire;
         break;
     case 'o':
-        options.mode = (mode)place_of(text, modes, "operation");
+        options.mode = (mode)index_of(text, modes, "operation");
         options.mode_name = text;
         break;
     case 'l':
-        options.level = (unsigned)place_of(text, levels, "level");
+        options.level = (unsigned)index_of(text, levels, "level");
         options.level_name = text;
         break;
     case 'c': options.conns = number(text, 1); break;

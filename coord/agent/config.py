@@ -37,8 +37,8 @@ class Document:
         except RecursionError:
             raise ConfigError(f"{path}: values are nested too deeply") from None
         except ValueError as error:
-            reason, _, place = str(error).partition(" (at ")
-            found = re.match(r"line (\d+)", place)
+            reason, _, location = str(error).partition(" (at ")
+            found = re.match(r"line (\d+)", location)
             # tomllib notices an unclosed string or array only at the end of the file.
             line = int(found[1]) if found else [line for line, _ in _statements(text)][-1]
             if pasted := _PASTED.search(text.split("\n")[line - 1]):

@@ -33,11 +33,11 @@ def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False
         raise ConfigError(f"{purpose} address {address}: {host!r}: {reason}") from error
     except UnicodeError as error:  # Python checks the labels of a name before it resolves it.
         raise ConfigError(f"{purpose} address {address}: not a valid host name") from error
-    family, kind, protocol, _, place = min(found, key=lambda each: each[0] != socket.AF_INET)
+    family, kind, protocol, _, sockaddr = min(found, key=lambda each: each[0] != socket.AF_INET)
     made = socket.socket(family, kind, protocol)
     try:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind(place)
+        made.bind(sockaddr)
     except OSError as error:
         made.close()
         raise explained(error, address, purpose, node_id) from error

@@ -99,17 +99,19 @@ class Scrubber:
 
     async def _check_tree(self) -> None:
         generation = self._store.log.trust.generation
-        place = self._directory / f"{TREE_PREFIX}{generation}"
+        tree_directory = self._directory / f"{TREE_PREFIX}{generation}"
         try:
-            await _unless_it_grows(place / DATA_FILE, self._check_environment("tree", place))
+            await _unless_it_grows(
+                tree_directory / DATA_FILE, self._check_environment("tree", tree_directory)
+            )
         except CorruptionError:
             if self._store.log.trust.generation == generation:
                 raise
             log.info("verification skipped: the tree was replaced during the check")
 
-    async def _check_environment(self, kind: str, place: Path) -> None:
+    async def _check_environment(self, kind: str, tree_directory: Path) -> None:
         module = "coord.store.datadir.verify_files"
-        await _check(place / DATA_FILE, module, kind, str(place), "--live")
+        await _check(tree_directory / DATA_FILE, module, kind, str(tree_directory), "--live")
 
     async def _check_snapshots(self) -> None:
         for meta in self._store.snapshots.kept():

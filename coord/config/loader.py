@@ -266,8 +266,8 @@ def _exposed(values: Mapping[str, Any]) -> list[str]:
     if values["peers.insecure"] or mode == "required":
         return []
     remedy = "Set tls.peers = required" if mode == "optional" else "Use --tls-dir (tls.dir)"
-    places = [("node.peer", values["node.peer"])]
-    places += [
+    listeners = [("node.peer", values["node.peer"])]
+    listeners += [
         (f"cluster.initial, server {member.id}", member.peer)
         for member in values["cluster.initial"]
     ]
@@ -275,7 +275,7 @@ def _exposed(values: Mapping[str, Any]) -> list[str]:
         f"{key} = {address} is not loopback and peers are not authenticated: any host that can"
         f" reach it can change the data. {remedy}, or --insecure-peers (peers.insecure) on a"
         " network you trust"
-        for key, address in places
+        for key, address in listeners
         if not is_loopback(address)
     ]
 

@@ -73,13 +73,15 @@ def is_within(path: bytes, roots: Sequence[bytes]) -> bool:
 @contextmanager
 def staged(directory: Path | None = None) -> Iterator[Staging]:
     """An empty table in ``directory``, or among the temporary files. Raises StorageError."""
-    with tempfile.TemporaryDirectory(prefix="coord-staging-", dir=directory) as place:
+    with tempfile.TemporaryDirectory(prefix="coord-staging-", dir=directory) as temporary:
         try:
-            with closing(sqlite3.connect(Path(place, "znodes"), isolation_level=None)) as database:
+            with closing(
+                sqlite3.connect(Path(temporary, "znodes"), isolation_level=None)
+            ) as database:
                 database.executescript(_SCHEMA)
                 yield Staging(database)
         except sqlite3.OperationalError as error:
-            raise StorageError(f"{place}: {error}") from error
+            raise StorageError(f"{temporary}: {error}") from error
 
 
 class Staging:

@@ -84,7 +84,7 @@ class ReadQueue:
             else:
                 loop.remove_reader(self._epoll.fileno())
             for transport in self._sockets:
-                transport.place()
+                transport.update_registration()
 
     def watch(self, transport: QueuedTransport) -> None:
         """Begin to read a socket. Raises OSError."""
@@ -141,14 +141,14 @@ class QueuedTransport:
     def start(self) -> None:
         """Allow queueing, once the loop has set the socket up."""
         self._is_started = True
-        self.place()
+        self.update_registration()
 
     def change_queue(self, queue: ReadQueue) -> None:
         """Leave the current queue. ``start`` must follow."""
         self._set_queued(False)
         self._queue = queue
 
-    def place(self) -> None:
+    def update_registration(self) -> None:
         """Register the socket with its reader."""
         is_open = not self.is_closing()
         is_reading = is_open and self._is_reading
@@ -172,7 +172,7 @@ class QueuedTransport:
     def read(self, buffer: memoryview) -> int:
         """Read once and call the protocol, as the loop would. Returns the bytes read."""
         if self.is_closing():
-            self.place()
+            self.update_registration()
             return 0
         try:
             size = os.readv(self.fd, (buffer,))
@@ -198,13 +198,13 @@ class QueuedTransport:
         """Stop reading."""
         if self._is_reading:
             self._is_reading = False
-            self.place()
+            self.update_registration()
 
     def resume_reading(self) -> None:
         """Read again."""
         if not self._is_reading:
             self._is_reading = True
-            self.place()
+            self.update_registration()
 
     def close(self) -> None:
         """Flush, then close."""

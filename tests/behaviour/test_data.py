@@ -225,7 +225,7 @@ def test_a_session_sees_its_own_writes_in_order(client: Client) -> None:
     assert revisions == sorted(revisions)
 
 
-def test_refusals_keep_their_place(client: Client) -> None:
+def test_refusals_keep_their_position(client: Client) -> None:
     """Good and bad requests in one go, answered in order; those behind a refusal are served."""
     ids = client.send(
         create("/a"), create("/a"), put("/a", b"1", 5), put("/a", b"2"), get("/none"), get("/a")

@@ -345,8 +345,13 @@ async def test_recipes_recover(edit, hosts, caplog):
     warnings = [line for line in caplog.messages if "stray" in line]
     assert len(warnings) == len(set(warnings))
     if edit is leave_strays:
-        for place in ("group/r", "work_queue/r/items", "double_barrier/r", "partitioner/r/members"):
-            assert f"ignoring the stray znode /app/{place}/stray" in warnings
+        for parent in (
+            "group/r",
+            "work_queue/r/items",
+            "double_barrier/r",
+            "partitioner/r/members",
+        ):
+            assert f"ignoring the stray znode /app/{parent}/stray" in warnings
 
 
 @pytest.mark.parametrize("make", [Lock, lambda client, path: Semaphore(client, path, 1)])

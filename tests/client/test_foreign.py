@@ -65,12 +65,12 @@ async def test_latecomer_is_seen_by_the_next_contender(cluster: FakeCluster) -> 
     """A path that is ours already: a foreign node that appears stops whoever asks next, and the
     refused contender leaves the line."""
     async with client_of(cluster) as one, client_of(cluster) as two, Lock(one, "/x"):
-        line = await one.children("/x")
+        queue = await one.children("/x")
         await two.create(f"/x/{KAZOO}")
         with pytest.raises(ForeignPathError, match="kazoo"):
             await Lock(two, "/x").acquire()
         await settle()
-        assert await one.children("/x") == [KAZOO, *line]
+        assert await one.children("/x") == [KAZOO, *queue]
 
 
 @in_virtual_time

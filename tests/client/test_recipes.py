@@ -28,7 +28,7 @@ def held(hold: Hold) -> bool:
     return hold.is_held
 
 
-def line_of(cluster: FakeCluster, path: str) -> list[str]:
+def contender_names(cluster: FakeCluster, path: str) -> list[str]:
     """What is below a recipe's node."""
     return sorted(cluster.tree.nodes[path].children)
 
@@ -48,7 +48,7 @@ async def test_lock_excludes_and_passes_on(cluster: FakeCluster) -> None:
         assert hold.token > first.token
         assert not held(first)
         await hold.release()
-    assert line_of(cluster, "/locks/x") == []
+    assert contender_names(cluster, "/locks/x") == []
 
 
 @in_virtual_time
@@ -158,7 +158,7 @@ async def test_isolated_holder_knows_by_its_own_clock(cluster: FakeCluster) -> N
         cluster.down.clear()
         await client.wait_connected()
         assert not held(hold), "lost is for good, though the session lives"
-        await until(lambda: line_of(cluster, "/x") == [])
+        await until(lambda: contender_names(cluster, "/x") == [])
 
 
 @in_virtual_time
@@ -185,7 +185,7 @@ async def test_record_deleted_by_force_ends_the_hold(cluster: FakeCluster) -> No
         await hold.wait_lost()
 
         assert not held(hold)
-        await until(lambda: line_of(cluster, "/x") == [])
+        await until(lambda: contender_names(cluster, "/x") == [])
 
 
 @in_virtual_time
@@ -216,9 +216,9 @@ async def test_contender_deleted_right_before_the_grant_is_not_granted(
             before_grant(cluster, lambda: cluster.remove("/x/c-0000000002"))
         hold = await waiting
 
-        assert line_of(cluster, "/x") == ["c-0000000003", "holder"]
+        assert contender_names(cluster, "/x") == ["c-0000000003", "holder"]
         await hold.release()
-        assert line_of(cluster, "/x") == []
+        assert contender_names(cluster, "/x") == []
 
 
 @in_virtual_time
@@ -233,9 +233,9 @@ async def test_each_contender_watches_only_the_one_before_it(cluster: FakeCluste
         await asyncio.sleep(1)
         (connection,) = cluster.connections
         watched = sorted(stream.path for stream in connection.streams.values())
-        line = line_of(cluster, "/x")
+        queue = contender_names(cluster, "/x")
 
-        assert watched == ["/x/" + name for name in (*line[:4], "holder")]
+        assert watched == ["/x/" + name for name in (*queue[:4], "holder")]
         for each in waiting:
             each.cancel()
         await hold.release()
@@ -303,7 +303,7 @@ async def test_release_during_an_outage_goes_on_in_the_background(cluster: FakeC
         assert not held(hold)
         await hold.release()
         cluster.down.clear()
-        await until(lambda: line_of(cluster, "/x") == [])
+        await until(lambda: contender_names(cluster, "/x") == [])
 
 
 @in_virtual_time
@@ -324,11 +324,11 @@ async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
             before_ms = now_ms()
         assert now_ms() == before_ms
         cluster.down.clear()
-        await until(lambda: not any(line_of(cluster, f"/{name}") for name in "abcd"))
+        await until(lambda: not any(contender_names(cluster, f"/{name}") for name in "abcd"))
 
 
 @in_virtual_time
-async def test_a_full_queue_keeps_nobody_in_line(cluster: FakeCluster) -> None:
+async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: FakeCluster) -> None:
     """However much waits in the client: what it holds is released, and so is a place in line."""
     async with client_of(cluster, waiting_max=10) as client:
         member = await Group(client, "/g").join("one")
@@ -345,7 +345,7 @@ async def test_a_full_queue_keeps_nobody_in_line(cluster: FakeCluster) -> None:
         await settle()
         cluster.down.clear()
         await asyncio.gather(leaving, *waiting)
-        await until(lambda: line_of(cluster, "/x") == line_of(cluster, "/g") == [])
+        await until(lambda: contender_names(cluster, "/x") == contender_names(cluster, "/g") == [])
 
 
 @in_virtual_time
@@ -364,22 +364,24 @@ async def test_releasing_what_is_lost_does_not_wait(cluster: FakeCluster) -> Non
 
 
 @in_virtual_time
-async def test_a_grant_that_is_refused_leaves_nobody_in_line(cluster: FakeCluster) -> None:
+async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster: FakeCluster) -> None:
     """Where space is short, say: those behind would wait for the end of the session."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         held_by_two = await Lock(two, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(one, "/x").acquire())
-        await until(lambda: len(line_of(cluster, "/x")) == 3)
+        await until(lambda: len(contender_names(cluster, "/x")) == 3)
         # The release is applied; what comes next is the grant.
         cluster.before_multi = lambda: cluster.refusals.append(NoSpaceError("the disk is full"))
         await held_by_two.release()
         with pytest.raises(NoSpaceError):
             await waiting
-        await until(lambda: line_of(cluster, "/x") == [])
+        await until(lambda: contender_names(cluster, "/x") == [])
 
 
 @in_virtual_time
-async def test_session_that_ends_during_the_grant_means_a_new_place(cluster: FakeCluster) -> None:
+async def test_session_that_ends_during_the_grant_means_a_new_contender(
+    cluster: FakeCluster,
+) -> None:
     """The grant is lost with its session; the program stands in line again and is granted."""
     async with client_of(cluster) as client:
         first = client.session_id
@@ -391,7 +393,7 @@ async def test_session_that_ends_during_the_grant_means_a_new_place(cluster: Fak
 
 
 @in_virtual_time
-async def test_waiting_contender_whose_session_ends_stands_in_line_again(
+async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
     cluster: FakeCluster,
 ) -> None:
     """The old contender is never taken for a new one: a new session gets a new place."""
@@ -400,7 +402,9 @@ async def test_waiting_contender_whose_session_ends_stands_in_line_again(
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
         await settle()
         cluster.expire(two.session_id)
-        await until(lambda: line_of(cluster, "/x") == ["c-0000000000", "c-0000000003", "holder"])
+        await until(
+            lambda: contender_names(cluster, "/x") == ["c-0000000000", "c-0000000003", "holder"]
+        )
         await hold.release()
         granted = await waiting
 
@@ -417,7 +421,7 @@ async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_rea
         return Semaphore(client, "/x", permits) if permits else Lock(client, "/x")
 
     def owners():
-        return {cluster.tree.nodes[f"/x/{name}"].owner for name in line_of(cluster, "/x")}
+        return {cluster.tree.nodes[f"/x/{name}"].owner for name in contender_names(cluster, "/x")}
 
     async with client_of(cluster) as one, client_of(cluster) as two:
         holds = [await lock_of(one).acquire() for _ in range(permits or 1)]
@@ -443,7 +447,7 @@ async def test_a_polling_waiter_survives_the_deletion_of_the_lock_path(cluster):
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
         await asyncio.sleep(1)
         async with one.transaction() as txn:
-            for name in line_of(cluster, "/x"):
+            for name in contender_names(cluster, "/x"):
                 txn.delete(f"/x/{name}")
             txn.delete("/x")
         cluster.unreadable.clear()
@@ -484,7 +488,7 @@ async def _cancel_after(turns: int, fault: Callable[[FakeCluster], None]) -> Non
         if isinstance(outcome, Hold):
             await outcome.release()
         await settle()
-        await until(lambda: "/x" not in cluster.tree.nodes or line_of(cluster, "/x") == [])
+        await until(lambda: "/x" not in cluster.tree.nodes or contender_names(cluster, "/x") == [])
         async with Lock(client, "/x") as hold:
             assert held(hold)
 
@@ -508,7 +512,7 @@ async def test_acquire_in_time_or_not_at_all(cluster: FakeCluster) -> None:
                 await Lock(two, "/x").acquire(timeout_s=1)
             assert error.value.definite
             assert await Lock(two, "/x").acquire_nowait() is None
-            await until(lambda: line_of(cluster, "/x") == ["c-0000000000", "holder"])
+            await until(lambda: contender_names(cluster, "/x") == ["c-0000000000", "holder"])
         hold = await Lock(two, "/x").acquire_nowait()
 
         assert hold is not None
@@ -524,7 +528,7 @@ async def test_acquire_nowait_ends_in_an_outage(cluster: FakeCluster) -> None:
             await Lock(client, "/x").acquire_nowait(timeout_s=5)
         cluster.down.clear()
         async with Lock(client, "/x"):
-            await until(lambda: line_of(cluster, "/x") == ["c-0000000000", "holder"])
+            await until(lambda: contender_names(cluster, "/x") == ["c-0000000000", "holder"])
 
 
 @in_virtual_time
@@ -635,4 +639,4 @@ async def test_election_run_has_one_leader_at_work(cluster: FakeCluster) -> None
     with pytest.raises(ValueError, match="the work has failed"):
         await second
     assert working == []
-    assert line_of(cluster, "/app/leader") == []
+    assert contender_names(cluster, "/app/leader") == []

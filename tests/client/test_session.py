@@ -211,7 +211,7 @@ def test_window_is_bounded_and_moves_with_answers() -> None:
     assert world.session.acked == 1
 
 
-def test_read_behind_waiting_writes_keeps_its_place() -> None:
+def test_read_behind_waiting_writes_keeps_its_position() -> None:
     """A session's requests leave in the order they were made, reads included."""
     world = attached()
     for number in range(257):

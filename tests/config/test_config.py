@@ -396,7 +396,7 @@ def test_only_what_certainly_stays_on_this_machine_is_loopback(
     assert is_loopback(address) is expected
 
 
-def test_a_file_that_is_not_toml_is_refused_with_the_place(tmp_path: Path) -> None:
+def test_a_file_that_is_not_toml_is_refused_with_the_location(tmp_path: Path) -> None:
     """The parser's line and column are kept."""
     with pytest.raises(ConfigError, match=r"not valid TOML.*line 1"):
         loaded(BASE, {}, in_file(tmp_path, "[node\n"))

@@ -241,9 +241,11 @@ def test_panels_do_not_cover_each_other() -> None:
     """And fit the grid of 24 columns."""
     taken: set[tuple[int, int]] = set()
     for panel in panels():
-        place = panel["gridPos"]
+        position = panel["gridPos"]
         cells = {
-            (place["x"] + x, place["y"] + y) for x in range(place["w"]) for y in range(place["h"])
+            (position["x"] + x, position["y"] + y)
+            for x in range(position["w"])
+            for y in range(position["h"])
         }
         assert not cells & taken, panel["title"]
         assert max(x for x, _ in cells) < 24

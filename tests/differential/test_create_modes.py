@@ -25,8 +25,13 @@ OPERATIONS = [
     *(("createTTL", ttl_ms) for ttl_ms in (0, 1, 600_000)),
 ]
 CASES = {
-    f"/{place}-{name}{'' if ttl_ms is None else ttl_ms}-{flags}": (place, name, ttl_ms, flags)
-    for place, (name, ttl_ms), flags in itertools.product(
+    f"/{parent_kind}-{name}{'' if ttl_ms is None else ttl_ms}-{flags}": (
+        parent_kind,
+        name,
+        ttl_ms,
+        flags,
+    )
+    for parent_kind, (name, ttl_ms), flags in itertools.product(
         ("alone", "multi"), OPERATIONS, range(-1, 9)
     )
 }
@@ -65,10 +70,10 @@ def _observe(address):
             for parent in CASES:
                 seen[parent, stage] = other.call("getChildren", {"path": parent}).body
 
-        for parent, (place, name, ttl_ms, flags) in CASES.items():
+        for parent, (parent_kind, name, ttl_ms, flags) in CASES.items():
             assert owner.call("create", _znode(parent)).err == 0
             request = [name, _znode(f"{parent}/n", flags) | {"ttl": ttl_ms}]
-            if place == "multi":
+            if parent_kind == "multi":
                 request = ["multi", {"operations": [request]}]
             reply = owner.call(*request)
             seen[parent, "reply"] = [reply.err, _comparable(reply.body), reply.trailing]
@@ -82,9 +87,9 @@ def _observe(address):
     return seen
 
 
-def _differs(stage, place, name, _ttl_ms, flags):
+def _differs(stage, parent_kind, name, _ttl_ms, flags):
     """The observations that ``differences.py`` covers."""
-    if place == "alone":
+    if parent_kind == "alone":
         return False
     if IS_38:
         return (stage, name) == ("reply", "create2") and flags in range(4)

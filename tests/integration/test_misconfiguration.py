@@ -206,17 +206,17 @@ def test_a_server_without_a_quorum_does_not_hold_up_its_supervisor(
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 48 MiB; needs root."""
-    place = tmp_path / "disk"
-    place.mkdir()
+    mount_point = tmp_path / "disk"
+    mount_point.mkdir()
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=48m", "coord-test", str(place)],
+        ["mount", "-t", "tmpfs", "-o", "size=48m", "coord-test", str(mount_point)],
         capture_output=True,
         check=False,
     )
     if mounted.returncode:
         pytest.skip("mounting a small disk needs root: run the tests as root in a container")
-    yield place
-    subprocess.run(["umount", "-l", str(place)], check=True)
+    yield mount_point
+    subprocess.run(["umount", "-l", str(mount_point)], check=True)
 
 
 async def test_a_full_disk_loses_nothing_that_was_acknowledged(
@@ -324,7 +324,7 @@ async def test_a_full_quota_is_not_blamed_on_the_disk(single: Cluster) -> None:
         await writable(client)
 
 
-def free_bytes(place: Path) -> int:
+def free_bytes(mount_point: Path) -> int:
     """What can still be written there."""
-    found = os.statvfs(place)
+    found = os.statvfs(mount_point)
     return found.f_bavail * found.f_frsize

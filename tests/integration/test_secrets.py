@@ -169,7 +169,7 @@ def test_no_secret_is_shown(scene):
     digest = digest_id("super", SUPER).partition(":")[2]
     secrets = [SUPER, PASSWORD, WRONG, token.rpartition("_")[2], basic, digest, *keys]
     stored = b"".join(p.read_bytes() for p in scene.node.directory.rglob("*") if p.is_file())
-    places = {
+    locations = {
         "server log": scene.node.log(),
         "audit log": audit,
         "metrics": metrics,
@@ -178,7 +178,7 @@ def test_no_secret_is_shown(scene):
         "data directory": stored.decode("latin-1"),
     }
     assert len(keys) == 3
-    assert [(name, one) for name, text in places.items() for one in secrets if one in text] == []
+    assert [(name, one) for name, text in locations.items() for one in secrets if one in text] == []
     assert VALUE not in audit
     assert "\ncoord_audit_dropped_records_total 0" in metrics
     records = [json.loads(line) for line in audit.splitlines()]

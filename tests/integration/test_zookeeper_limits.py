@@ -90,7 +90,7 @@ def is_turned_away(cluster: Cluster) -> bool:
     ],
     ids=["per-address", "in-all"],
 )
-def test_a_client_too_many_waits_for_a_place(
+def test_a_client_too_many_waits_for_a_slot(
     start: Start, kazoo: Open, limits: dict[str, int]
 ) -> None:
     """Those inside are not disturbed; the one outside gets in as soon as another leaves."""

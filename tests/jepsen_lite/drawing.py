@@ -197,10 +197,10 @@ def _falsify_queue(random: Random, op: Op) -> Any:
 
 def _ask_lists(random: Random, number: int) -> tuple[str, Any, Any]:
     parts: list[list[Any]] = []
-    for place in range(random.randint(1, 3)):
+    for position in range(random.randint(1, 3)):
         key = random.choice(["x", "y"])
         is_read = random.random() < 0.5
-        parts.append(["r", key, None] if is_read else ["append", key, 10 * number + place])
+        parts.append(["r", key, None] if is_read else ["append", key, 10 * number + position])
     return "txn", None, parts
 
 

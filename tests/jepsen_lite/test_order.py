@@ -166,9 +166,9 @@ def _attached_twice(service: Service) -> None:
     call.code, call.body, call.revision = 0, [[0] * 11], len(service.payloads)
 
 
-def _forged_stat(at: int, place: int, field: int) -> Callable[[Service], None]:
+def _forged_stat(at: int, position: int, field: int) -> Callable[[Service], None]:
     def falsify(service: Service) -> None:
-        service.calls[at].body[place][field] += 1
+        service.calls[at].body[position][field] += 1
 
     return falsify
 

@@ -12,8 +12,8 @@ HERE: Final = Path(__file__).parent
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """What once failed runs first: it is the likeliest to fail again."""
-    places = [at for at, item in enumerate(items) if item.path.parent == HERE]
-    ours = [items[at] for at in places]
+    positions = [at for at, item in enumerate(items) if item.path.parent == HERE]
+    ours = [items[at] for at in positions]
     ours.sort(key=lambda item: item.get_closest_marker("corpus") is None)
-    for at, item in zip(places, ours, strict=True):
+    for at, item in zip(positions, ours, strict=True):
         items[at] = item

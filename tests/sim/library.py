@@ -52,7 +52,7 @@ class LibraryClient:
         self.stopping = self.vanished = False
         self._network = network
         self._nodes = nodes
-        self._place = network.kernel.streams.get(f"client/{name}").randrange(nodes)
+        self._node_index = network.kernel.streams.get(f"client/{name}").randrange(nodes)
         """Which node it went to last: it tries them in turn."""
         self._depth = depth
         self.think_ms = think_ms
@@ -111,8 +111,8 @@ class LibraryClient:
     def _connect(self) -> None:
         if not self._dialling and self._end is None and self._machine.wants_connection:
             self._dialling = True
-            self._place = (self._place + 1) % self._nodes
-            node = host_name(self._place + 1)
+            self._node_index = (self._node_index + 1) % self._nodes
+            node = host_name(self._node_index + 1)
             self._network.dial(self.process, node, PORT, self.process.name, self._dialled)
 
     def _dialled(self, end: End | None, _answer: Any) -> None:

@@ -42,5 +42,5 @@ def signature(problems: list[str]) -> str:
     if names:
         return names[0]
     kind = _CRASH.match(problems[0])
-    places = [problem for problem in problems if problem.startswith("at ")]
-    return " ".join((kind[1] if kind else "?", *places[-1:]))
+    locations = [problem for problem in problems if problem.startswith("at ")]
+    return " ".join((kind[1] if kind else "?", *locations[-1:]))

@@ -83,13 +83,13 @@ class Heard:
 
     def before(self, revision: int) -> list[tuple[object, ...]] | None:
         """The events of the last revision before ``revision``, None if there is none."""
-        place = bisect_left(self.revisions, revision)
-        return self.at[self.revisions[place - 1]] if place else None
+        position = bisect_left(self.revisions, revision)
+        return self.at[self.revisions[position - 1]] if position else None
 
     def after(self, revision: int) -> int:
         """The first revision after ``revision`` with an event; a huge one if there is none."""
-        place = bisect_right(self.revisions, revision)
-        return self.revisions[place] if place < len(self.revisions) else 1 << 62
+        position = bisect_right(self.revisions, revision)
+        return self.revisions[position] if position < len(self.revisions) else 1 << 62
 
 
 def owner_of(stat: bytes) -> int:

@@ -289,7 +289,7 @@ def test_watches_taken_back_are_silent() -> None:
 
 
 @pytest.mark.parametrize(
-    ("place", "item", "rule"),
+    ("position", "item", "rule"),
     [
         (7, Replied(4, NO_WATCHER, 3), "removed"),
         (9, Replied(5, 0, 3), "removed"),
@@ -299,15 +299,15 @@ def test_watches_taken_back_are_silent() -> None:
         (17, Fired(CREATED, "/x", 8), "once"),
     ],
 )
-def test_a_false_answer_about_watches_is_named(place: int, item: Any, rule: str) -> None:
+def test_a_false_answer_about_watches_is_named(position: int, item: Any, rule: str) -> None:
     """Said to be there or not, fired after it was taken back."""
     made = _log()
     items = _taken_back(made)
 
     if isinstance(item, Fired):
-        items.insert(place, item)
+        items.insert(position, item)
     else:
-        items[place] = item
+        items[position] = item
 
     found = watches.check(made.history)
     assert any(problem.startswith(f"watches/{rule}: ") for problem in found), found

@@ -215,7 +215,7 @@ def _unnumbered() -> Handmade:
     return made
 
 
-def test_writes_without_numbers_are_found_by_their_place() -> None:
+def test_writes_without_numbers_are_found_by_their_position() -> None:
     """Where the answer was lost, by what was asked for; it need not have happened."""
     made = _unnumbered()
     assert revision_order.check(made.history) == []
@@ -234,11 +234,11 @@ def _another_was_asked_for(made: Handmade) -> None:
     made.history.ops[2].args = ("/r", b"other", -1)
 
 
-def _place_of_another(made: Handmade) -> None:
+def _position_of_another(made: Handmade) -> None:
     made.history.ops[1].revision += 1
 
 
-def _place_of_nobody(made: Handmade) -> None:
+def _position_of_nobody(made: Handmade) -> None:
     made.history.ops[1].revision = 1
 
 
@@ -247,8 +247,8 @@ def _place_of_nobody(made: Handmade) -> None:
     [
         (_asked_for_by_nobody, "unasked"),
         (_another_was_asked_for, "unasked"),
-        (_place_of_another, "garbled"),
-        (_place_of_nobody, "lost"),
+        (_position_of_another, "garbled"),
+        (_position_of_nobody, "lost"),
     ],
 )
 def test_false_writes_without_numbers_are_named(

@@ -48,7 +48,7 @@ def test_findings_have_stable_names() -> None:
     assert signature(problems) == "one-vote-per-term"
 
 
-def test_an_exception_is_known_by_its_place() -> None:
+def test_an_exception_is_known_by_its_location() -> None:
     """It counts as no named finding, and two of the same place are one."""
     problems = ["KeyError: 17", "at node.py:12", "at driver.py:40"]
 

@@ -265,10 +265,10 @@ class Cluster:
         """Take a backup, preferably from ``first``, and verify it. Returns its path."""
         first = first or self._dice.choice(list(self.servers.values()))
         hosts = ",".join(dict.fromkeys([first.client, *self.hosts.split(",")]))
-        place = f"{self.directory}/backups/"
-        saved = await coord("backup", place, "--keep", 2, "--hosts", hosts)
+        prefix = f"{self.directory}/backups/"
+        saved = await coord("backup", prefix, "--keep", 2, "--hosts", hosts)
         verified = await coord("verify", saved["path"])
-        kept = list(Path(place).iterdir())
+        kept = list(Path(prefix).iterdir())
         if verified["revision"] != saved["revision"] or len(kept) > 2:
             raise SoakError(f"unexpected backup: {saved}, {verified}, {kept}")
         return saved["path"]

@@ -17,7 +17,7 @@ from coord_client.arguments import check_async_client, checked_acl
 from coord_client.client import Client
 from coord_client.recipes.hold import Hold, release_on_exit
 from coord_client.recipes.mistakes import LOCK_ADVICE, Advised, note_taken, warning_of_self_wait
-from coord_client.recipes.sequence import Place, acquire, contenders_of
+from coord_client.recipes.sequence import QueueEntry, acquire, contenders_of
 from coord_client.session import ConnectionState
 from coord_client.statements import ASYNC_ONLY
 
@@ -58,11 +58,11 @@ class BaseLock(Advised, Generic[H]):
         raise NotImplementedError
 
     async def _queue_up(
-        self, new_place: Callable[[], Place], subject: str, *, wait: bool, permits: int = 1
+        self, new_entry: Callable[[], QueueEntry], subject: str, *, wait: bool, permits: int = 1
     ) -> Hold | None:
         """Take one hold, which the log calls ``subject`` followed by the path."""
         with warning_of_self_wait(self._client, self._path, permits):
-            hold = await acquire(new_place, wait=wait)
+            hold = await acquire(new_entry, wait=wait)
         if hold is not None:
             hold.log_as(f"{subject} {self._path}")
             hold.on_end(note_taken(self._client.server_path(self._path)).end)
@@ -175,10 +175,10 @@ class Lock(BaseLock[Hold]):
         self._turn = asyncio.Lock()
 
     async def _take(self, *, wait: bool) -> Hold | None:
-        return await self._queue_up(self._place, self._SUBJECT, wait=wait)
+        return await self._queue_up(self._new_entry, self._SUBJECT, wait=wait)
 
-    def _place(self) -> Place:
-        return Place(self._client, self._path, self.KIND, self._data, self._acl)
+    def _new_entry(self) -> QueueEntry:
+        return QueueEntry(self._client, self._path, self.KIND, self._data, self._acl)
 
     async def holder(self) -> Holder | None:
         """Return the current holder, or None."""

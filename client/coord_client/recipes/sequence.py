@@ -160,7 +160,7 @@ async def contenders_of(client: Client, path: str) -> list[bytes]:
     return [data[name] for name in queue_of(data)]
 
 
-class Place:
+class QueueEntry:
     """One place in line.
 
     Whatever happens to the task that stands here, :meth:`leave_soon` removes every trace: it waits
@@ -321,19 +321,19 @@ class Place:
                 await self._hold(granted).release(math.inf)
 
 
-async def acquire(new_place: Callable[[], Place], *, wait: bool) -> Hold | None:
-    """Run :meth:`Place.take`, again if the place is lost. Cancelled, it leaves nothing behind."""
+async def acquire(new_entry: Callable[[], QueueEntry], *, wait: bool) -> Hold | None:
+    """Run :meth:`QueueEntry.take`, again if the entry is lost. Cancelled, it leaves no trace."""
     while True:
-        place = new_place()
+        entry = new_entry()
         try:
             with contextlib.suppress(PlaceLostError, SessionExpiredError):
-                hold = await place.take(wait=wait)
+                hold = await entry.take(wait=wait)
                 if hold is not None and hold.is_held:  # Its session may have ended meanwhile.
                     return hold
                 if not wait:
-                    place.leave_soon()
+                    entry.leave_soon()
                     return None
         except BaseException:
-            place.leave_soon()
+            entry.leave_soon()
             raise
-        place.leave_soon()
+        entry.leave_soon()

@@ -20,7 +20,7 @@ from coord_client.client import Client
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import BaseLock
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
-from coord_client.recipes.sequence import Place, first_of, wait_session_end
+from coord_client.recipes.sequence import QueueEntry, first_of, wait_session_end
 from coord_client.values import Created
 
 _WATCHES_MAX: Final = 8
@@ -42,7 +42,7 @@ class _Admission(NamedTuple):
         return "the read lock" if self.prefix == READER else "the write lock"
 
 
-class _SharedPlace(Place):
+class _SharedQueueEntry(QueueEntry):
     def __init__(
         self, client: Client, path: str, rule: _Admission, data: bytes, acl: tuple[Acl, ...] | None
     ) -> None:
@@ -91,11 +91,11 @@ class _SharedLock(BaseLock[Hold]):
         super().__init__(client, path)
         checked = checked_acl(acl)
         self._rule = rule
-        self._place = lambda: _SharedPlace(client, path, rule, data, checked)
+        self._new_entry = lambda: _SharedQueueEntry(client, path, rule, data, checked)
 
     async def _take(self, *, wait: bool) -> Hold | None:
         rule = self._rule
-        return await self._queue_up(self._place, rule.subject, wait=wait, permits=rule.permits)
+        return await self._queue_up(self._new_entry, rule.subject, wait=wait, permits=rule.permits)
 
 
 class Semaphore(_SharedLock):

@@ -249,9 +249,9 @@ def notes(names: set[str]) -> list[str]:
 
 def _omissions(block: Statement) -> Iterator[Omission]:
     for each in block.children:
-        place = each.file, each.line, each.line if each.is_used else each.last_line
+        location = each.file, each.line, each.line if each.is_used else each.last_line
         for text, is_risk in each.remarks or ([] if each.is_used else [_reason(each.keyword)]):
-            yield Omission(*place, each.keyword, text, is_partial=each.is_used, is_risk=is_risk)
+            yield Omission(*location, each.keyword, text, is_partial=each.is_used, is_risk=is_risk)
         if each.is_used:
             yield from _omissions(each)
 

@@ -127,8 +127,8 @@ class Addresses(Resource):
 
     async def _problem_with(self, bindings: tuple[Binding, ...]) -> str | None:
         def is_held(binding: Binding) -> bool:
-            place = binding.address.ip, binding.device
-            return binding in self.held or any((a.ip, d) == place for a, d in self.held)
+            key = binding.address.ip, binding.device
+            return binding in self.held or any((a.ip, d) == key for a, d in self.held)
 
         try:
             for device in dict.fromkeys(each.device for each in bindings):

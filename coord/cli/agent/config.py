@@ -188,9 +188,9 @@ class _Table:
 
     def _collect(self, values: dict[str, Any], key: Key, prefix: str) -> None:
         for written, value in values.items():
-            name, place = prefix + written.replace("-", "_"), (*key, written)
+            name, location = prefix + written.replace("-", "_"), (*key, written)
             if isinstance(value, dict) and any(n.startswith(f"{name}_") for n in self._params):
-                self._collect(value, place, f"{name}_")  # [tls] dir is tls_dir.
+                self._collect(value, location, f"{name}_")  # [tls] dir is tls_dir.
                 continue
             singular = self._params.get(name.removesuffix("s"))
             if name not in self._params and singular is not None and singular.multiple:
@@ -198,10 +198,10 @@ class _Table:
             if name == "addresses" and "address" in self._params:
                 name = "address" if self._params["address"].nargs == -1 else name
             if name not in self._params:
-                raise self._error(place, f"unknown key {name!r}; {self._hint(name)}")
+                raise self._error(location, f"unknown key {name!r}; {self._hint(name)}")
             if name in self._given:
-                raise self._error(place, f"{name} is set twice")
-            self._given[name] = place, value
+                raise self._error(location, f"{name} is set twice")
+            self._given[name] = location, value
 
     def _hint(self, name: str) -> str:
         if self._key and name in map(_key_of, CONNECTION_PARAMS):
@@ -213,35 +213,35 @@ class _Table:
         return f"did you mean {close[0]!r}?" if close else f"the keys are {', '.join(known)}"
 
     def _words(self, name: str, param: click.Parameter) -> list[str]:
-        place, value = self._given[name]
+        location, value = self._given[name]
         flag = max(param.opts, key=len)
         if isinstance(param, click.Option) and param.is_flag:
             if not isinstance(value, bool):
-                raise self._error(place, f"{name} must be true or false")
+                raise self._error(location, f"{name} must be true or false")
             return [flag] if value else param.secondary_opts[:1]
         if isinstance(value, bool) and getattr(param, "flag_value", None) == "":
             return [f"{flag}="] if value else []  # The option's value is optional.
-        if name == "mode" and type(value) is int and self._document.is_octal(place, value):
+        if name == "mode" and type(value) is int and self._document.is_octal(location, value):
             value = f"{value:03o}"
         if name == "command" and isinstance(value, str):
             value = ["/bin/sh", "-c", value] if value.strip() else []
         if isinstance(value, dict) and param.metavar == "NAME=VALUE":
             if not all(type(each) in _SCALARS for each in value.values()):
-                raise self._error(place, f"each value of {name} must be a string or a number")
+                raise self._error(location, f"each value of {name} must be a string or a number")
             value = [f"{variable}={each}" for variable, each in value.items()]
         is_list = param.multiple or param.nargs == -1 or name == "hosts"
         items = value if is_list and isinstance(value, list) else [value]
         if not all(type(each) in _SCALARS and "\0" not in str(each) for each in items):
             wanted = "a string or an array of strings" if is_list else "a string or a number"
-            raise self._error(place, f"{name} must be {wanted}")
+            raise self._error(location, f"{name} must be {wanted}")
         words = [str(each) for each in items]
         if not words and (param.required or name == "hosts"):
-            raise self._error(place, f"{name} must not be empty")
+            raise self._error(location, f"{name} must not be empty")
         if name == "hosts":
             try:
                 words = [join_hosts(words)]
             except CoordError as error:
-                raise self._error(place, str(error)) from None
+                raise self._error(location, str(error)) from None
         if isinstance(param.type, click.Path):
             folder, builtin = (
                 self._document.path.absolute().parent,
@@ -258,12 +258,14 @@ class _Table:
         for name in self._params:
             message = re.sub(rf"(?<![\w'\"-])--{name.replace('_', '-')}(?![\w-])", name, message)
         mentions = []
-        for name, (place, value) in self._given.items():
+        for name, (location, value) in self._given.items():
             texts = [value] if isinstance(value, str) and len(value) > 2 else []
             pattern = "|".join(map(re.escape, (name, *texts)))
             if found := re.search(rf"(?<!\w)(?:{pattern})(?!\w)", message, re.IGNORECASE):
-                mentions.append((found.start(), -found.end(), place))
+                mentions.append((found.start(), -found.end(), location))
         return self._error(min(mentions)[2] if mentions else self._key, message)
 
-    def _error(self, place: Key, message: str) -> CoordError:
-        return self._document.error(place, f"[{self._key[0]}] {message}" if self._key else message)
+    def _error(self, location: Key, message: str) -> CoordError:
+        return self._document.error(
+            location, f"[{self._key[0]}] {message}" if self._key else message
+        )

@@ -97,8 +97,8 @@ def _empty_snapshot_directory(data_dir: Path) -> Path:
 
 def _write(path: Path, staging: Staging, progress: Progress) -> None:
     """Replace the file atomically. Only its owner can read it: ACLs do not protect a file."""
-    with tempfile.TemporaryDirectory(prefix=".coord-tmp-", dir=path.parent) as place:
-        draft = Path(place, path.name)
+    with tempfile.TemporaryDirectory(prefix=".coord-tmp-", dir=path.parent) as temporary:
+        draft = Path(temporary, path.name)
         draft.touch(mode=0o600)
         with draft.open("wb") as file:
             write_snapshot(file, staging, progress)

@@ -208,8 +208,8 @@ def _import(
     progress.clear()
     seconds = time.monotonic() - began_s
     if as_json:
-        place = None if values["dry_run"] else os.fspath(directory)
-        output.json_line({"directory": place, **asdict(made), "seconds": round(seconds, 3)})
+        written_to = None if values["dry_run"] else os.fspath(directory)
+        output.json_line({"directory": written_to, **asdict(made), "seconds": round(seconds, 3)})
     else:
         _describe(made, config, seconds, is_dry_run=values["dry_run"])
 

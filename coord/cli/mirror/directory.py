@@ -77,24 +77,24 @@ class Directory:
         self,
         wanted: Container[str] | None,
         enter_all: bool,
-        places: dict[str, str],
+        names_at: dict[str, str],
         volumes: dict[str, str] | None,
     ) -> dict[str, bytes | Special]:
-        """Adds each entry's name to ``places``, by where it is stored.
+        """Adds each entry's name to ``names_at``, by where it is stored.
 
         With ``volumes``, a Kubernetes volume shows the files of its version, which is added there.
         """
         found: dict[str, bytes | Special] = {ROOT: Special.DIRECTORY}
         pending = [(ROOT, ROOT)]
         while pending:
-            parent, place = pending.pop()
+            parent, location = pending.pop()
             with contextlib.ExitStack() as stack:
-                with self._naming(place):
-                    fd = stack.enter_context(self._open(place))
+                with self._naming(location):
+                    fd = stack.enter_context(self._open(location))
                     parts = os.listdir(fd)  # noqa: PTH208  # Path cannot list a descriptor.
                 if volumes is not None and _VOLUME_LINK in parts and (version := _version(fd)):
-                    volumes[place] = version
-                    pending.append((parent, join(place, version)))
+                    volumes[location] = version
+                    pending.append((parent, join(location, version)))
                     parts = [part for part in parts if not _is_kubelets(fd, part)]
                 for part in parts:
                     name = join(parent, part)
@@ -106,9 +106,9 @@ class Directory:
                     is_wanted = wanted is None or name in wanted
                     with self._naming(name):
                         found[name] = self._entry(fd, name, read=is_wanted)
-                    places[join(place, part)] = name
+                    names_at[join(location, part)] = name
                     if found[name] is Special.DIRECTORY and (is_wanted or enter_all):
-                        pending.append((name, join(place, part)))
+                        pending.append((name, join(location, part)))
         self._read = {name: read for name, read in self._read.items() if name in found}
         return found
 
@@ -124,19 +124,19 @@ class Directory:
         return self._scan_source()
 
     def _scan_source(self) -> Files:
-        places: dict[str, str] = {}
+        names_at: dict[str, str] = {}
         volumes: dict[str, str] = {}
-        found, root = self._walk(None, True, places, volumes), self.root.resolve()
-        for place, name in places.items():
+        found, root = self._walk(None, True, names_at, volumes), self.root.resolve()
+        for location, name in names_at.items():
             if found[name] is Special.LINK:
-                target = Path(os.path.realpath(root / place[1:]))
+                target = Path(os.path.realpath(root / location[1:]))
                 if target.is_relative_to(root):
-                    entry = found.get(places.get(f"/{target.relative_to(root)}", ""))
+                    entry = found.get(names_at.get(f"/{target.relative_to(root)}", ""))
                     if isinstance(entry, bytes) or entry is Special.OVERSIZED:
                         found[name] = entry
-        for place, version in volumes.items():
+        for location, version in volumes.items():
             # The kubelet empties the old version after the switch, so the scan may lack files.
-            with self._naming(place), self._open(place) as fd:
+            with self._naming(location), self._open(location) as fd:
                 if _version(fd) != version:
                     raise FileNotFoundError(errno.ENOENT, "the volume changed while it was read")
         return found

@@ -52,7 +52,7 @@ class _Stopped(KeyboardInterrupt):
 @dataclass(frozen=True, slots=True)
 class _Job:
     target: Target
-    place: Path | Series | None
+    dest: Path | Series | None
     """None: standard output."""
     keep: int | None
     force: bool
@@ -120,11 +120,11 @@ def backup_command(
       74  FILE exists or cannot be written
       78  --hosts names servers of different clusters
     """
-    place = _place(file, is_series=every_s is not None or keep is not None, force=force)
-    if place is None and metrics_file is not None:
+    dest = _destination(file, is_series=every_s is not None or keep is not None, force=force)
+    if dest is None and metrics_file is not None:
         raise click.UsageError("--metrics-file needs a file or directory: - cannot be read back")
     reporter = _Quiet() if target.as_json else Progress()
-    job = _Job(target, place, keep, force, allow_stale, reporter, metrics_file)
+    job = _Job(target, dest, keep, force, allow_stale, reporter, metrics_file)
     try:
         with _stop_signals():
             if every_s is None:
@@ -137,7 +137,7 @@ def backup_command(
         click.get_current_context().exit(code)
 
 
-def _place(file: str, *, is_series: bool, force: bool) -> Path | Series | None:
+def _destination(file: str, *, is_series: bool, force: bool) -> Path | Series | None:
     if not file:
         raise click.UsageError("FILE is empty")
     if file == "-":
@@ -174,21 +174,21 @@ def _stop_signals() -> Iterator[None]:
 
 
 def _back_up(job: _Job) -> None:
-    place, started_s = job.place, time.time()
-    if place is None:
+    dest, started_s = job.dest, time.time()
+    if dest is None:
         backup = download(job.target, StandardOutput(), job.reporter, allow_stale=job.allow_stale)
         _announce(job, backup, None, started_s, [])
         return
-    with Draft(place.directory if isinstance(place, Series) else place.parent) as draft:
+    with Draft(dest.directory if isinstance(dest, Series) else dest.parent) as draft:
         backup = download(job.target, draft, job.reporter, allow_stale=job.allow_stale)
-        path = place.path_of(backup, started_s) if isinstance(place, Series) else place
+        path = dest.path_of(backup, started_s) if isinstance(dest, Series) else dest
         # In a series, an equal name means the same cluster and revision, and so the same data.
-        draft.publish(backup, path, replace=job.force or isinstance(place, Series))
+        draft.publish(backup, path, replace=job.force or isinstance(dest, Series))
     deleted = []
     try:
-        if isinstance(place, Series) and job.keep is not None:
+        if isinstance(dest, Series) and job.keep is not None:
             with local_errors(f"{path} was saved, but older backups cannot be deleted"):
-                for old in place.surplus(backup, path, job.keep):
+                for old in dest.surplus(backup, path, job.keep):
                     old.unlink(missing_ok=True)
                     deleted.append(old)
         if job.metrics_file is not None:

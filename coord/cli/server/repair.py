@@ -66,12 +66,12 @@ def repair_command(
         doctor = DirectoryDoctor(directory, _progress(target))
         found = doctor.examine()
         needed = bool(found.lost_because or found.damaged)
-        place: Path | None = None
+        destination: Path | None = None
         if needed and not only_check:
             if found.lost_because and not force:
                 _require_peers(target, found.cluster_id.hex())
-            place = doctor.clear(found)
-    _show(target, directory, found, place)
+            destination = doctor.clear(found)
+    _show(target, directory, found, destination)
     if needed and only_check:
         click.get_current_context().exit(exits.STORAGE)
 

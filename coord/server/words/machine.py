@@ -71,11 +71,11 @@ def descriptors_max() -> int | None:
 def directory_sizes(directory: Path) -> DirectoryInfo:
     """Lengths of a data directory's files. One that goes meanwhile is not counted."""
     sizes = {True: 0, False: 0}
-    for place, _, names in os.walk(directory):
-        is_log = Path(place).name == LOG_DIRECTORY
+    for parent, _, names in os.walk(directory):
+        is_log = Path(parent).name == LOG_DIRECTORY
         for name in names:
             try:
-                sizes[is_log] += Path(place, name).lstat().st_size
+                sizes[is_log] += Path(parent, name).lstat().st_size
             except OSError:
                 continue
     return DirectoryInfo(sizes[False], sizes[True])

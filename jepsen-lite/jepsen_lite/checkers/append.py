@@ -39,7 +39,7 @@ class _List:
     writers: dict[Hashable, Op] = field(default_factory=dict)
     appended: dict[int, list[Hashable]] = field(default_factory=dict)
     """By each transaction, in its order."""
-    places: dict[Hashable, int] = field(default_factory=dict)
+    positions: dict[Hashable, int] = field(default_factory=dict)
     """Element → its index in ``longest``, once all reads are taken."""
 
 
@@ -197,7 +197,7 @@ def _happened(lists: dict[Hashable, _List], txns: list[Op]) -> list[Op]:
 
 
 def _draw(graph: Graph, key_list: _List) -> None:
-    key_list.places = {element: at for at, element in enumerate(key_list.longest)}
+    key_list.positions = {element: at for at, element in enumerate(key_list.longest)}
     order = [key_list.writers[element].id for element in key_list.longest]
     for earlier, later in pairwise(order):
         graph.add(earlier, later, WW)
@@ -212,7 +212,7 @@ def _draw(graph: Graph, key_list: _List) -> None:
     unseen = [
         writer.id
         for element, writer in key_list.writers.items()
-        if element not in key_list.places and writer.id in there
+        if element not in key_list.positions and writer.id in there
     ]
     if unseen:
         _draw_unseen(graph, key_list, order, unseen)
@@ -302,12 +302,14 @@ def _link(
     for f, key, value in _parts(writer):
         if f != "append":
             continue
-        element, places = frozen(value), lists[key].places
+        element, positions = frozen(value), lists[key].positions
         for other_f, other_key, seen in _parts(other):
             if other_key != key or (other_f == "append") != (kind == WW):
                 continue
             if kind == WW:
-                if element in places and places[element] < places.get(frozen(seen), len(places)):
+                if element in positions and positions[element] < positions.get(
+                    frozen(seen), len(positions)
+                ):
                     return key, element
             elif (element in map(frozen, seen or [])) == (kind == WR):
                 return key, element

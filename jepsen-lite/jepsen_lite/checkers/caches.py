@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 
-from jepsen_lite.checkers.intervals import Placed, backwards, newest_before
+from jepsen_lite.checkers.intervals import Ranked, backwards, newest_before
 from jepsen_lite.history import UNKNOWN_REVISION, History, Op
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, contrasted, shown
@@ -20,21 +20,21 @@ def check(history: History) -> Judgement:
     """Whether everything that the caches showed was the tree at one revision."""
     judgement = Judgement("caches")
     writes = [op for op in history.named("write") if op.result or not op.is_ok]
-    committed = [Placed(op.value["version"], op) for op in writes if op.is_ok]
+    committed = [Ranked(op.value["version"], op) for op in writes if op.is_ok]
     reads = [op for op in history.named("read", "sync") if op.is_ok]
     _check_contents(judgement, writes, reads)
     _check_revisions(judgement, committed, reads)
-    by_cache: dict[str | int | None, list[Placed]] = defaultdict(list)
+    by_cache: dict[str | int | None, list[Ranked]] = defaultdict(list)
     for op in reads:
-        by_cache[op.key].append(Placed(op.result["version"], op))
-    for placed in by_cache.values():
-        for later, earlier in backwards(placed):
-            sentence = f"{_saw(later.op)}, but that cache had already shown version {earlier.place}"
+        by_cache[op.key].append(Ranked(op.result["version"], op))
+    for ranked in by_cache.values():
+        for later, earlier in backwards(ranked):
+            sentence = f"{_saw(later.op)}, but that cache had already shown version {earlier.rank}"
             judgement.add("backwards", sentence, later.op.id, earlier.op.id)
     for op, write in newest_before(committed, [op for op in reads if op.f == "sync"]):
-        if write is not None and op.result["version"] < write.place:
+        if write is not None and op.result["version"] < write.rank:
             sentence = (
-                f"{_saw(op)} after a sync, but should have seen at least version {write.place},"
+                f"{_saw(op)} after a sync, but should have seen at least version {write.rank},"
                 f" which {client(write.op)} had already written"
             )
             judgement.add("stale", sentence, op.id, write.op.id)
@@ -73,7 +73,7 @@ def _check_contents(judgement: Judgement, writes: list[Op], reads: list[Op]) -> 
             judgement.add("contents", sentence, op.id, *(write.id for write in begun))
 
 
-def _check_revisions(judgement: Judgement, committed: list[Placed], reads: list[Op]) -> None:
+def _check_revisions(judgement: Judgement, committed: list[Ranked], reads: list[Op]) -> None:
     """A cache at some revision reflects the writes up to that revision, and no others."""
     writes = [op for _, op in committed if op.revision != UNKNOWN_REVISION]
     writes.sort(key=lambda op: op.revision)

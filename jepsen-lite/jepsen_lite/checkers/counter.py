@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from heapq import heappop, heappush
 from itertools import accumulate, pairwise
 
-from jepsen_lite.checkers.intervals import Placed, backwards, newest_before, oldest_after
+from jepsen_lite.checkers.intervals import Ranked, backwards, newest_before, oldest_after
 from jepsen_lite.history import History, Op
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, did
@@ -71,7 +71,7 @@ def _check_bounds(judgement: Judgement, adds: list[Op], reads: list[Op]) -> None
             wrong[op.id] = "too-much", f"at most {high}"
     if not wrong:
         return
-    ended = [Placed(op.end_ns, op) for op in adds]
+    ended = [Ranked(op.end_ns, op) for op in adds]
     for op, last in newest_before(ended, [op for op in reads if op.id in wrong]):
         rule, bound = wrong[op.id]
         sentence = f"{_read(op)}, but should have seen {bound}, given the increments up to then"
@@ -87,8 +87,8 @@ def _check_fit(judgement: Judgement, adds: list[Op], reads: list[Op]) -> None:
     a range of gaps; they are filled in order, the most urgent increments first."""
     values = sorted({0, *(op.result for op in reads)})
     ranks = {value: rank for rank, value in enumerate(values)}
-    placed = [Placed(ranks[op.result], op) for op in reads]
-    stale = backwards(placed)
+    ranked = [Ranked(ranks[op.result], op) for op in reads]
+    stale = backwards(ranked)
     for later, earlier in stale:
         sentence = (
             f"{_read(later.op)}, but should have seen at least {earlier.op.result},"
@@ -98,12 +98,12 @@ def _check_fit(judgement: Judgement, adds: list[Op], reads: list[Op]) -> None:
     if stale:
         return
     last = len(values) - 1
-    after = oldest_after(placed, adds)
+    after = oldest_after(ranked, adds)
     opens: list[list[tuple[int, Op]]] = [[] for _ in values]
-    for op, before in newest_before(placed, adds):
+    for op, before in newest_before(ranked, adds):
         following = after[op.id]
-        earliest = before.place if before else 0
-        latest = last if following is None else following.place - 1
+        earliest = before.rank if before else 0
+        latest = last if following is None else following.rank - 1
         if latest < earliest:
             _report_lost(judgement, op, following, before)
             return
@@ -126,7 +126,7 @@ def _check_fit(judgement: Judgement, adds: list[Op], reads: list[Op]) -> None:
             return
 
 
-def _report_lost(judgement: Judgement, add: Op, read: Placed | None, before: Placed | None) -> None:
+def _report_lost(judgement: Judgement, add: Op, read: Ranked | None, before: Ranked | None) -> None:
     """``read`` began after ``add``. Which increment was lost is not known."""
     assert read is not None
     sentence = (

@@ -10,7 +10,7 @@ must be true unless clocks were wrong. O(n log n).
 
 from __future__ import annotations
 
-from jepsen_lite.checkers.intervals import Placed, backwards, newest_before
+from jepsen_lite.checkers.intervals import Ranked, backwards, newest_before
 from jepsen_lite.history import FOREVER, History, Op
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, counted, did, shown
@@ -68,10 +68,10 @@ def check_tokens(judgement: Judgement, grants: list[Op]) -> None:
         if other is not op:
             sentence = f"{granted_token(op)}, but so was {client(other)}; tokens should be unique"
             judgement.add("token-twice", sentence, op.id, other.id)
-    for later, earlier in backwards([Placed(op.result, op) for op in grants]):
+    for later, earlier in backwards([Ranked(op.result, op) for op in grants]):
         sentence = (
             f"{granted_token(later.op)}, but should have received one above"
-            f" {shown(earlier.place)}, which {client(earlier.op)} had already been granted"
+            f" {shown(earlier.rank)}, which {client(earlier.op)} had already been granted"
         )
         judgement.add("token-order", sentence, later.op.id, earlier.op.id)
 
@@ -92,10 +92,10 @@ def _check_accepted(
                 f"{used_token(op)}, but that token was granted only later, to {client(grant)}"
             )
             judgement.add("forged", sentence, op.id, grant.id)
-    for later, earlier in backwards([Placed(op.value, op) for op in accepted]):
+    for later, earlier in backwards([Ranked(op.value, op) for op in accepted]):
         sentence = (
             f"{used_token(later.op)}, but it should have been refused:"
-            f" {client(earlier.op)} had already written with token {shown(earlier.place)}"
+            f" {client(earlier.op)} had already written with token {shown(earlier.rank)}"
         )
         judgement.add("guard", sentence, later.op.id, earlier.op.id)
 
@@ -103,8 +103,8 @@ def _check_accepted(
 def _check_claims(judgement: Judgement, ops: list[Op], grants: list[Op]) -> None:
     """Whoever believes to hold does: nobody else has been told of a grant since."""
     claims = [op for op in ops if op.f == "claim" and op.is_ok and op.result is True]
-    for op, grant in newest_before([Placed(op.result, op) for op in grants], claims):
-        if grant is not None and op.value < grant.place:
+    for op, grant in newest_before([Ranked(op.result, op) for op in grants], claims):
+        if grant is not None and op.value < grant.rank:
             judgement.add("belief", _superseded(op, grant.op), op.id, grant.op.id)
 
 
@@ -122,7 +122,7 @@ def _check_totals(judgement: Judgement, ops: list[Op], accepted: int) -> None:
 def _check_current(
     judgement: Judgement, ops: list[Op], grants: list[Op], accepted: list[Op]
 ) -> None:
-    newest = newest_before([Placed(op.result, op) for op in grants], accepted)
+    newest = newest_before([Ranked(op.result, op) for op in grants], accepted)
     granted_ns = {op.result: op.end_ns for op in grants}
     released = {
         op.value: op
@@ -130,7 +130,7 @@ def _check_current(
         if op.f == "release" and op.is_ok and granted_ns.get(op.value, FOREVER) < op.invoke_ns
     }
     for op, grant in newest:
-        if grant is not None and op.value < grant.place:
+        if grant is not None and op.value < grant.rank:
             judgement.add("deposed", _superseded(op, grant.op), op.id, grant.op.id)
         release = released.get(op.value)
         if release is not None and release.end_ns < op.invoke_ns:

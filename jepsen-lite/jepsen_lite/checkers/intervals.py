@@ -14,59 +14,59 @@ from jepsen_lite.history import Op
 P = TypeVar("P", bound=Any)
 
 
-class Placed(NamedTuple):
+class Ranked(NamedTuple):
     """An operation and its place in an order that is claimed or derived. Places compare."""
 
-    place: Any
+    rank: Any
     op: Op
 
 
 class Backwards(NamedTuple):
     """``later`` began after ``earlier`` was over, and has the smaller place."""
 
-    later: Placed
-    earlier: Placed
+    later: Ranked
+    earlier: Ranked
 
 
-def newest_before(ended: Iterable[Placed], asked: Iterable[Op]) -> list[tuple[Op, Placed | None]]:
+def newest_before(ended: Iterable[Ranked], asked: Iterable[Op]) -> list[tuple[Op, Ranked | None]]:
     """For each of ``asked``, by begin: of those over before it began, one with the greatest
     place. O(n log n)."""
-    done = sorted(ended, key=lambda placed: placed.op.end_ns)
-    ends = [placed.op.end_ns for placed in done]
-    found: list[tuple[Op, Placed | None]] = []
-    newest: Placed | None = None
+    done = sorted(ended, key=lambda ranked: ranked.op.end_ns)
+    ends = [ranked.op.end_ns for ranked in done]
+    found: list[tuple[Op, Ranked | None]] = []
+    newest: Ranked | None = None
     at = 0
     for op in sorted(asked, key=lambda op: op.invoke_ns):
         while at < len(done) and ends[at] < op.invoke_ns:
-            if newest is None or done[at].place > newest.place:
+            if newest is None or done[at].rank > newest.rank:
                 newest = done[at]
             at += 1
         found.append((op, newest))
     return found
 
 
-def oldest_after(begun: Iterable[Placed], asked: Iterable[Op]) -> dict[int, Placed | None]:
+def oldest_after(begun: Iterable[Ranked], asked: Iterable[Op]) -> dict[int, Ranked | None]:
     """For each of ``asked``, by id: of those that began after it was over, one with the smallest
     place."""
-    rest = sorted(begun, key=lambda placed: placed.op.invoke_ns)
-    found: dict[int, Placed | None] = {}
-    oldest: Placed | None = None
+    rest = sorted(begun, key=lambda ranked: ranked.op.invoke_ns)
+    found: dict[int, Ranked | None] = {}
+    oldest: Ranked | None = None
     for op in sorted(asked, key=lambda op: op.end_ns, reverse=True):
         while rest and rest[-1].op.invoke_ns > op.end_ns:
-            placed = rest.pop()
-            if oldest is None or placed.place < oldest.place:
-                oldest = placed
+            ranked = rest.pop()
+            if oldest is None or ranked.rank < oldest.rank:
+                oldest = ranked
         found[op.id] = oldest
     return found
 
 
-def backwards(placed: Iterable[Placed]) -> list[Backwards]:
+def backwards(ranked: Iterable[Ranked]) -> list[Backwards]:
     """Every operation whose place is smaller than that of one that was over before it began."""
-    every = list(placed)
-    places = {one.op.id: one for one in every}
+    every = list(ranked)
+    ranks = {one.op.id: one for one in every}
     found = []
     for op, newest in newest_before(every, [one.op for one in every]):
-        later = places[op.id]
-        if newest is not None and later.place < newest.place:
+        later = ranks[op.id]
+        if newest is not None and later.rank < newest.rank:
             found.append(Backwards(later, newest))
     return found

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from jepsen_lite.checkers.intervals import Placed, newest_before
+from jepsen_lite.checkers.intervals import Ranked, newest_before
 from jepsen_lite.history import History, Json, Op
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, counted, did, shown
@@ -66,12 +66,12 @@ def _check_deliveries(judgement: Judgement, ops: list[Op]) -> None:
 
 def _check_consumers(judgement: Judgement, ops: list[Op], proving: set[str]) -> None:
     """A delivery is over once it is released or the item is delivered with a larger token."""
-    gets = [Placed(op.result["token"], op) for op in ops if op.f == "get"]
+    gets = [Ranked(op.result["token"], op) for op in ops if op.f == "get"]
     uses = [op for op in ops if op.f in proving and op.is_ok and op.result]
     released = {op.value["token"]: op for op in ops if op.f == "release" and op.is_ok}
     for use, newest in newest_before(gets, uses):
         token = use.value["token"]
-        if newest is not None and token < newest.place:
+        if newest is not None and token < newest.rank:
             sentence = (
                 f"{_did(use)}, but it had already been delivered again, to {client(newest.op)}"
             )

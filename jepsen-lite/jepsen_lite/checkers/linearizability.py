@@ -87,14 +87,14 @@ class Search:
             events.append((op.invoke_ns, 0, 2 * at + 1))
             events.append((op.end_ns, 1, 2 * at + 2))
         events.sort()
-        places = [0, *(place for _, _, place in events), len(events) + 1]
-        self._after = [0] * len(places)
-        self._before = [0] * len(places)
-        self._ranks = [0] * len(places)
-        for rank, (place, following) in enumerate(pairwise(places)):
-            self._ranks[place] = rank
-            self._after[place] = following
-            self._before[following] = place
+        positions = [0, *(position for _, _, position in events), len(events) + 1]
+        self._after = [0] * len(positions)
+        self._before = [0] * len(positions)
+        self._ranks = [0] * len(positions)
+        for rank, (position, following) in enumerate(pairwise(positions)):
+            self._ranks[position] = rank
+            self._after[position] = following
+            self._before[following] = position
 
     def _run(self, model: Model, steps_max: int) -> None:
         calls, numbers, after, step_of = self._calls, self._numbers, self._after, model.step
@@ -105,13 +105,13 @@ class Search:
         seen: set[tuple[int, int, int, Any]] = set()
         undo: list[tuple[int, int, int, int, Any]] = []
         left = self._required
-        place = after[0]
+        position = after[0]
         while left:
             if self.steps >= steps_max:
                 return
             self.steps += 1
-            if place & 1 and place != end:
-                at = place >> 1
+            if position & 1 and position != end:
+                at = position >> 1
                 step = calls[at][1]
                 following = step_of(state, step)
                 if following is not IMPOSSIBLE and (
@@ -125,39 +125,39 @@ class Search:
                         key = (leading, window, guesses | 1 << numbers[at], following)
                     if key not in seen:
                         seen.add(key)
-                        undo.append((place, leading, window, guesses, state))
+                        undo.append((position, leading, window, guesses, state))
                         leading, window, guesses, state = key
                         left -= step.known
-                        self._lift(place)
-                        place = after[0]
+                        self._lift(position)
+                        position = after[0]
                         continue
-                place = after[place]
+                position = after[position]
                 continue
             # A return that cannot be passed: the last choice was wrong.
-            if (rank := self._ranks[place]) > self.stuck.rank:
-                self.stuck = Stuck((place >> 1) - 1, rank, {state})
+            if (rank := self._ranks[position]) > self.stuck.rank:
+                self.stuck = Stuck((position >> 1) - 1, rank, {state})
             elif rank == self.stuck.rank:
                 self.stuck.states.add(state)
             if not undo:
                 self.outcome = False
                 return
-            place, leading, window, guesses, state = undo.pop()
-            left += calls[place >> 1][1].known
-            self._put_back(place)
-            place = after[place]
+            position, leading, window, guesses, state = undo.pop()
+            left += calls[position >> 1][1].known
+            self._put_back(position)
+            position = after[position]
         self.outcome = True
 
     def _lift(self, call: int) -> None:
         after, before = self._after, self._before
-        for place in (call, call + 1):
-            after[before[place]] = after[place]
-            before[after[place]] = before[place]
+        for position in (call, call + 1):
+            after[before[position]] = after[position]
+            before[after[position]] = before[position]
 
     def _put_back(self, call: int) -> None:
         after, before = self._after, self._before
-        for place in (call + 1, call):
-            after[before[place]] = place
-            before[after[place]] = place
+        for position in (call + 1, call):
+            after[before[position]] = position
+            before[after[position]] = position
 
 
 def check_model(history: History, model: Model, steps_max: int = STEPS_MAX) -> Judgement:

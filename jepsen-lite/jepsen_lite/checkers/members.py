@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from jepsen_lite.checkers.intervals import Placed, backwards
+from jepsen_lite.checkers.intervals import Ranked, backwards
 from jepsen_lite.history import History, Json, Op
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, did, shown
@@ -32,9 +32,9 @@ def check(history: History) -> Judgement:
                 "nobody", f"{_read(op)} with no voters, but there should be at least one", op.id
             )
     _check_steps(judgement, lists)
-    for later, earlier in backwards([Placed(op.result["version"], op) for op in told]):
+    for later, earlier in backwards([Ranked(op.result["version"], op) for op in told]):
         sentence = (
-            f"{_read(later.op)}, but should have seen at least version {earlier.place},"
+            f"{_read(later.op)}, but should have seen at least version {earlier.rank},"
             f" which {client(earlier.op)} had already read"
         )
         judgement.add("backwards", sentence, later.op.id, earlier.op.id)

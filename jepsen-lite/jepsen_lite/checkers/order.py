@@ -322,13 +322,13 @@ def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
 
 def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
     """What was over before an operation began comes before it in the claimed order."""
-    placed = [
+    ranked = [
         call for call in calls if call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
     ]
-    done = sorted(placed, key=lambda call: call.complete_ns)
+    done = sorted(ranked, key=lambda call: call.complete_ns)
     newest: Call | None = None
     at = 0
-    for call in sorted(placed, key=lambda call: call.invoke_ns):
+    for call in sorted(ranked, key=lambda call: call.invoke_ns):
         while done[at].complete_ns < call.invoke_ns:
             if newest is None or done[at].revision > newest.revision:
                 newest = done[at]
@@ -350,8 +350,8 @@ def _check_session_order(findings: _Findings, calls: list[Call]) -> None:
     where it was sent last, which nobody recorded."""
     last: dict[int, Call] = {}
     for call in sorted(calls, key=lambda call: call.invoke_ns):
-        placed = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
-        if not placed or call.sent_again or not call.session:
+        ranked = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
+        if not ranked or call.sent_again or not call.session:
             continue
         before = last.get(call.session)
         if before is not None and before.revision > call.revision:

@@ -12,7 +12,7 @@ from bisect import bisect_left
 from collections.abc import Hashable
 from dataclasses import dataclass
 
-from jepsen_lite.checkers.intervals import Placed, newest_before
+from jepsen_lite.checkers.intervals import Ranked, newest_before
 from jepsen_lite.history import FOREVER, History, Op
 from jepsen_lite.models import frozen
 from jepsen_lite.verdict import Judgement, under
@@ -131,7 +131,7 @@ def _check_empty(judgement: Judgement, items: list[_Item], ops: list[Op], doubts
             wrong.append(op)
     if not wrong:
         return
-    for op, inside in newest_before([Placed(item.out_ns, item.into) for item in certain], wrong):
+    for op, inside in newest_before([Ranked(item.out_ns, item.into) for item in certain], wrong):
         assert inside is not None
         sentence = (
             f"{did(op, 'found the queue empty')}, but it never was during that dequeue:"

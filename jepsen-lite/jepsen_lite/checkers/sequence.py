@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from itertools import pairwise
 
-from jepsen_lite.checkers.intervals import Placed, backwards
+from jepsen_lite.checkers.intervals import Ranked, backwards
 from jepsen_lite.history import UNKNOWN_REVISION, History, Op
 from jepsen_lite.models import frozen
 from jepsen_lite.verdict import Judgement
@@ -23,15 +23,15 @@ def check(history: History) -> Judgement:
         if not all(isinstance(op.result, int) for op in made):
             raise TypeError("a sequence number is not an integer")
         _check_unique(judgement, made)
-        for later, earlier in backwards([Placed(op.result, op) for op in made]):
+        for later, earlier in backwards([Ranked(op.result, op) for op in made]):
             sentence = (
-                f"{_received(later.op)}, but should have received a number above {earlier.place},"
+                f"{_received(later.op)}, but should have received a number above {earlier.rank},"
                 f" which {client(earlier.op)} had already received"
             )
             judgement.add("order", sentence, later.op.id, earlier.op.id)
-        placed = [op for op in made if op.revision != UNKNOWN_REVISION]
-        placed.sort(key=lambda op: op.revision)
-        for before, after in pairwise(placed):
+        ranked = [op for op in made if op.revision != UNKNOWN_REVISION]
+        ranked.sort(key=lambda op: op.revision)
+        for before, after in pairwise(ranked):
             if after.result < before.result:
                 sentence = (
                     f"{_received(after)} at revision {after.revision}, but {client(before)}"

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Hashable
 from typing import Final
 
-from jepsen_lite.checkers.intervals import Placed, backwards
+from jepsen_lite.checkers.intervals import Ranked, backwards
 from jepsen_lite.history import History, Json, Op
 from jepsen_lite.models import frozen
 from jepsen_lite.verdict import Judgement, under
@@ -46,26 +46,26 @@ def _check_key(
     shown_at = _laid_out(judgement, added, reads)
     if judgement.found > before:
         return
-    placed = []
+    ranked = []
     for element, ops in added.items():
         if len(ops) > 1:
             judgement.cannot_say(f"{under(key)}{element!r:.60} is added more than once")
             return
-        place = shown_at[element].place if element in shown_at else NEVER_SEEN
-        if ops[0].is_ok or place != NEVER_SEEN:
-            placed.append(Placed(2 * place - 1, ops[0]))
+        rank = shown_at[element].rank if element in shown_at else NEVER_SEEN
+        if ops[0].is_ok or rank != NEVER_SEEN:
+            ranked.append(Ranked(2 * rank - 1, ops[0]))
     sizes = {op.id: len(op.result) for op in reads}
     ranks = {size: rank for rank, size in enumerate(sorted(set(sizes.values())), 1)}
-    placed += [Placed(2 * ranks[sizes[op.id]], op) for op in reads]
-    for later, earlier in backwards(placed):
+    ranked += [Ranked(2 * ranks[sizes[op.id]], op) for op in reads]
+    for later, earlier in backwards(ranked):
         _report(judgement, later.op, earlier.op, shown_at)
 
 
 def _laid_out(
     judgement: Judgement, added: dict[Hashable, list[Op]], reads: list[Op]
-) -> dict[Hashable, Placed]:
+) -> dict[Hashable, Ranked]:
     """Element → the first read that shows it and its rank, reads being ranked by their size."""
-    shown_at: dict[Hashable, Placed] = {}
+    shown_at: dict[Hashable, Ranked] = {}
     held: set[Hashable] = set()
     rank = 0
     for op in sorted(reads, key=lambda op: len(op.result)):
@@ -85,7 +85,7 @@ def _laid_out(
             judgement.add("torn", sentence, op.id, other.id)
         rank += len(found) > len(held) or not rank
         for element in found - held:
-            shown_at[element] = Placed(rank, op)
+            shown_at[element] = Ranked(rank, op)
             _check_added(judgement, op, element, added.get(element))
         held |= found
     return shown_at
@@ -103,7 +103,7 @@ def _check_added(judgement: Judgement, read: Op, element: Hashable, adds: list[O
         judgement.add("aborted", f"{_read(read, 'with', element)}, but {why}", read.id, adds[0].id)
 
 
-def _report(judgement: Judgement, later: Op, earlier: Op, shown_at: dict[Hashable, Placed]) -> None:
+def _report(judgement: Judgement, later: Op, earlier: Op, shown_at: dict[Hashable, Ranked]) -> None:
     if later.f == earlier.f == "add":
         read = shown_at[frozen(later.value)].op
         sentence = (

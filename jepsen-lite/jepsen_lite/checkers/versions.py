@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from typing import Any, Final
 
-from jepsen_lite.checkers.intervals import Placed, newest_before, oldest_after
+from jepsen_lite.checkers.intervals import Ranked, newest_before, oldest_after
 from jepsen_lite.checkers.linearizability import STEPS_MAX, Search, impossible, writes_near
 from jepsen_lite.history import History, Json, Op
 from jepsen_lite.models import IMPOSSIBLE, Model, Step, frozen
@@ -239,9 +239,9 @@ def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
     ]
     if not gaps:
         return
-    newest = newest_before(_placed(chain), chain.guesses)
+    newest = newest_before(_ranked(chain), chain.guesses)
     is_forced = len(chain.guesses) == len(gaps) == 1
-    floors = {op.id: before.place if before else (-1, 0, 0) for op, before in newest}
+    floors = {op.id: before.rank if before else (-1, 0, 0) for op, before in newest}
     writes = sorted((op for op in chain.guesses if op.f == "write"), key=lambda op: floors[op.id])
     compared = [op for op in chain.guesses if op.f == "cas"]
     known = sorted(chain.values)
@@ -269,48 +269,48 @@ def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
             chain.makers[gap] = maker
 
 
-def _placed(chain: _Chain) -> list[Placed]:
+def _ranked(chain: _Chain) -> list[Ranked]:
     """Every operation with its place: a write before the reads of what it wrote."""
-    return [Placed((*version, 0), op) for version, op in chain.makers.items()] + [
-        Placed((*version, 1), op) for version, op in chain.reads
+    return [Ranked((*version, 0), op) for version, op in chain.makers.items()] + [
+        Ranked((*version, 1), op) for version, op in chain.reads
     ]
 
 
 def _check_real_time(judgement: Judgement, chain: _Chain) -> None:
-    placed = _placed(chain)
-    places = {one.op.id: one.place for one in placed}
-    for op, before in newest_before(placed, [one.op for one in placed]):
-        if before is not None and places[op.id] < before.place:
-            judgement.add("stale", _stale(op, places[op.id], before), op.id, before.op.id)
+    ranked = _ranked(chain)
+    ranks = {one.op.id: one.rank for one in ranked}
+    for op, before in newest_before(ranked, [one.op for one in ranked]):
+        if before is not None and ranks[op.id] < before.rank:
+            judgement.add("stale", _stale(op, ranks[op.id], before), op.id, before.op.id)
     if not judgement.found and not chain.was_deleted:
-        _check_refused(judgement, chain, placed)
+        _check_refused(judgement, chain, ranked)
 
 
-def _stale(op: Op, place: tuple[int, int, int], before: Placed) -> str:
-    born, version, is_read = before.place
+def _stale(op: Op, rank: tuple[int, int, int], before: Ranked) -> str:
+    born, version, is_read = before.rank
     newer = f"version {version}"
-    if born != place[0]:
+    if born != rank[0]:
         newer += f" of a newer znode (created at revision {born})"
     already = f"{client(before.op)} had already {'read' if is_read else 'written'}"
     if op.f == "read":
         return f"{_did(op)}, but should have seen at least {newer}, which {already}"
-    made = "" if op.is_ok else f" that must have made version {place[1]}"
+    made = "" if op.is_ok else f" that must have made version {rank[1]}"
     return f"{_did(op)}{made}, but {already} {newer} before that write began"
 
 
-def _check_refused(judgement: Judgement, chain: _Chain, placed: list[Placed]) -> None:
+def _check_refused(judgement: Judgement, chain: _Chain, ranked: list[Ranked]) -> None:
     """A compare that failed did so at a version other than the expected one. Each takes the
     first place left to it: after what was over before, refusals included."""
-    after = oldest_after(placed, chain.refused)
+    after = oldest_after(ranked, chain.refused)
     top = max(chain.values, default=(0, 0))
     first = min(chain.values, default=top)[0]
-    over = [(one.op.end_ns, one.place) for one in placed]
+    over = [(one.op.end_ns, one.rank) for one in ranked]
     heapify(over)
     newest: Any = None if chain.was_created else (first, 0, 0)
     for op in sorted(chain.refused, key=lambda op: op.invoke_ns):
         while over and over[0][0] < op.invoke_ns:
-            place = heappop(over)[1]
-            newest = place if newest is None else max(newest, place)
+            rank = heappop(over)[1]
+            newest = rank if newest is None else max(newest, rank)
         if newest is None:
             continue  # perhaps there was no node yet
         born, low, _ = newest
@@ -326,10 +326,10 @@ def _check_refused(judgement: Judgement, chain: _Chain, placed: list[Placed]) ->
             heappush(over, (op.end_ns, (born, low, 1)))
 
 
-def _highest(chain: _Chain, op: Op, top: Version, following: Placed | None) -> Version:
+def _highest(chain: _Chain, op: Op, top: Version, following: Ranked | None) -> Version:
     """The newest state that ``op`` can have met."""
     if following is not None:
-        born, version, is_read = following.place
+        born, version, is_read = following.rank
         return (born, version if is_read else version - 1)
     for guess in chain.guesses:
         is_next = guess.f == "write" or (guess.f == "cas" and guess.value["version"] == top[1])

@@ -88,8 +88,8 @@ def body_of(kind: str, body: tuple[Any, ...], parts: list[Json]) -> list[Json]:
         ]
     at = _STAT_AT.get(kind, -1)
     return [
-        list(Stat.unpack(each)) if place == at and _is_stat(each) else plain(each)
-        for place, each in enumerate(body)
+        list(Stat.unpack(each)) if position == at and _is_stat(each) else plain(each)
+        for position, each in enumerate(body)
     ]
 
 

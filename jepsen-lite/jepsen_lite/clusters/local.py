@@ -133,12 +133,12 @@ class LocalCluster(CoordCluster):
         self._life: tuple[int, int] | None = None
         """A pipe whose end tells the nodes that the harness is gone, however it went."""
         self._sockets: tempfile.TemporaryDirectory[str] | None = None
-        self.local_nodes = tuple(map(self.place, range(1, count + observers + 1)))
+        self.local_nodes = tuple(map(self.make_node, range(1, count + observers + 1)))
         self.nodes, self.observers = self.local_nodes, self.local_nodes[count:]
         for node in self.local_nodes:
             self.configure(node)
 
-    def place(self, number: int) -> LocalNode:
+    def make_node(self, number: int) -> LocalNode:
         """A node and its addresses."""
         peer, client = ((ports.HOST, next(self._ports)) for _ in range(2))
         return LocalNode(number, self.home / f"n{number}", peer, client)

@@ -30,7 +30,7 @@ class NetnsCluster(LocalCluster):
         self._filter = PacketFilter(self._spaces, PEER_PORT, CLIENT_PORT)
         self.network = self._filter
 
-    def place(self, number: int) -> LocalNode:
+    def make_node(self, number: int) -> LocalNode:
         seen, behind = self._spaces.seen(number), self._spaces.behind(number)
         node = LocalNode(number, self.home / f"n{number}", (seen, PEER_PORT), (seen, CLIENT_PORT))
         node.listens = f"0.0.0.0:{CLIENT_PORT}"

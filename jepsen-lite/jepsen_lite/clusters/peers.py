@@ -47,13 +47,13 @@ class PeerCluster(Cluster):
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.servers = tuple(
-            self.place(number, home / f"n{number}") for number in range(1, count + 1)
+            self.make_node(number, home / f"n{number}") for number in range(1, count + 1)
         )
         self.nodes = self.servers
         for node in self.servers:
             node.address = f"{ports.HOST}:{self.proxy(CLIENTS, node.name, node.client)}"
 
-    def place(self, number: int, home: Path) -> PeerNode:
+    def make_node(self, number: int, home: Path) -> PeerNode:
         """A server and its port."""
         return PeerNode(number, home, next(self.ports))
 

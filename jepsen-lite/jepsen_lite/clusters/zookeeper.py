@@ -96,7 +96,7 @@ class ZooKeeperCluster(PeerCluster):
             if node is not other
         }
 
-    def place(self, number: int, home: Path) -> ZooKeeperNode:
+    def make_node(self, number: int, home: Path) -> ZooKeeperNode:
         node = ZooKeeperNode(number, home, next(self.ports))
         if self._faketime is not None:
             node.preloaded = PreloadedClock(self._faketime, home / "clock")

@@ -39,15 +39,15 @@ def latencies(stats: Stats) -> str:
     high = 10 ** math.ceil(math.log10(max(max(values, default=10.0), low * 10)))
     span = math.log10(high / low)
 
-    def place(value: float) -> float:
+    def locate(value: float) -> float:
         return min(1.0, max(0.0, math.log10(max(value, low) / low) / span))
 
     ticks = [low * 10**power for power in range(round(span) + 1)]
     lines = "".join(
-        _line(stats, [(b, getattr(b, name)) for b in stats.buckets], place, css)
+        _line(stats, [(b, getattr(b, name)) for b in stats.buckets], locate, css)
         for name, css in (("p50_ms", "p50"), ("p99_ms", "p99"))
     )
-    return _frame(stats, lines + _scale(ticks, place, "{:g}"), "Latency in ms: median and p99")
+    return _frame(stats, lines + _scale(ticks, locate, "{:g}"), "Latency in ms: median and p99")
 
 
 def _x(stats: Stats, time_s: float) -> float:
@@ -70,28 +70,28 @@ def _area(
 def _line(
     stats: Stats,
     points: Iterable[tuple[Bucket, float | None]],
-    place: object,
+    locate: object,
     css: str,
 ) -> str:
     """A line that breaks off where nothing succeeded."""
-    assert callable(place)
+    assert callable(locate)
     path, is_drawing = [], False
     for bucket, value in points:
         if value is None:
             is_drawing = False
             continue
         command = "L" if is_drawing else "M"
-        path.append(f"{command}{_x(stats, bucket.start_s):.1f} {_y(place(value)):.1f}")
+        path.append(f"{command}{_x(stats, bucket.start_s):.1f} {_y(locate(value)):.1f}")
         is_drawing = True
     return f'<path class="{css}" d="{"".join(path)}"/>'
 
 
-def _scale(ticks: Sequence[float], place: object, form: str) -> str:
-    assert callable(place)
+def _scale(ticks: Sequence[float], locate: object, form: str) -> str:
+    assert callable(locate)
     return "".join(
-        f'<line class="grid" x1="{LEFT}" x2="{LEFT + INNER_WIDTH}" y1="{_y(place(tick)):.1f}"'
-        f' y2="{_y(place(tick)):.1f}"/><text class="tick" x="{LEFT - 6}"'
-        f' y="{_y(place(tick)) + 4:.1f}" text-anchor="end">{form.format(tick)}</text>'
+        f'<line class="grid" x1="{LEFT}" x2="{LEFT + INNER_WIDTH}" y1="{_y(locate(tick)):.1f}"'
+        f' y2="{_y(locate(tick)):.1f}"/><text class="tick" x="{LEFT - 6}"'
+        f' y="{_y(locate(tick)) + 4:.1f}" text-anchor="end">{form.format(tick)}</text>'
         for tick in ticks
     )
 

@@ -17,7 +17,7 @@
   const color = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
   const width = () => box.clientWidth;
   const x = (time) => NAMES + (time - from) / (until - from) * (width() - NAMES);
-  const time = (place) => from + (place - NAMES) / (width() - NAMES) * (until - from);
+  const time = (pixel) => from + (pixel - NAMES) / (width() - NAMES) * (until - from);
   const end = (op) => op[2] === null ? data.length : op[2];
 
   function draw() {
@@ -89,8 +89,8 @@
   }
 
   function under(event) {
-    const place = canvas.getBoundingClientRect();
-    const at = event.clientX - place.left, row = Math.floor((event.clientY - place.top - HEAD) / ROW);
+    const bounds = canvas.getBoundingClientRect();
+    const at = event.clientX - bounds.left, row = Math.floor((event.clientY - bounds.top - HEAD) / ROW);
     let best = null, nearest = 4;
     for (const op of data.ops) {
       if (op[0] !== row) continue;
@@ -145,8 +145,8 @@
       look(drag.from - moved, drag.until - moved);
       return;
     }
-    const place = canvas.getBoundingClientRect();
-    tell(under(event), event.clientX - place.left, event.clientY - place.top);
+    const bounds = canvas.getBoundingClientRect();
+    tell(under(event), event.clientX - bounds.left, event.clientY - bounds.top);
   });
   canvas.addEventListener("pointerleave", () => tell(null));
   canvas.addEventListener("keydown", (event) => {

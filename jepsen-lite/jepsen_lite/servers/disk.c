@@ -53,7 +53,7 @@ static struct tracked {
 __attribute__((constructor)) static void begin(void) {
     const char *wanted = getenv("JEPSEN_LITE_DISK_ROOT");
     const char *shared = getenv("JEPSEN_LITE_DISK_CONTROL");
-    const char *place = getenv("JEPSEN_LITE_DISK_UNDO");
+    const char *undo_dir = getenv("JEPSEN_LITE_DISK_UNDO");
     boot_id = getenv("JEPSEN_LITE_BOOT_ID");
     if (!wanted || !shared || strlen(wanted) >= PATH_BYTES)
         return;
@@ -67,8 +67,8 @@ __attribute__((constructor)) static void begin(void) {
     control = at;
     strcpy(root, wanted);
     root_bytes = strlen(root);
-    if (place && strlen(place) < PATH_BYTES)
-        strcpy(undo, place);
+    if (undo_dir && strlen(undo_dir) < PATH_BYTES)
+        strcpy(undo, undo_dir);
 }
 
 /* Whether `fd` is a regular file below the root, and whether it is one whose pages are kept. */

@@ -185,7 +185,7 @@ def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
     assert told.read_text(encoding="ascii") == "SIG_IGN"
 
 
-def test_signal_while_waiting_in_line(service: Service, tmp_path: Path) -> None:
+def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> None:
     """Interrupted before it holds: the command never runs, its place in line is given up."""
     service.holder_first = "/job"
     service.started.touch()

@@ -135,7 +135,7 @@ def test_encoding_pauses_by_acl_entries_and_not_after_each_operation(operations,
     assert operations * entries // commands.ACL_ENTRIES_AT_ONCE <= pauses < 30
 
 
-def test_a_long_multi_is_encoded_in_steps_and_keeps_its_place(monkeypatch):
+def test_a_long_multi_is_encoded_in_steps_and_keeps_its_position(monkeypatch):
     """Encoding 20,000 operations took 30 ms."""
     monkeypatch.setattr(commands, "ENCODED_AT_ONCE", 100)
     single, encoded = (

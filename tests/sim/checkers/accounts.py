@@ -72,16 +72,16 @@ def _unmatched(choices: Mapping[int, list[int]]) -> list[int]:
     """The keys that are left over when each takes one of its choices for itself."""
     taken: dict[int, int] = {}
 
-    def place(key: int, tried: set[int]) -> bool:
+    def assign(key: int, tried: set[int]) -> bool:
         for choice in choices[key]:
             if choice not in tried:
                 tried.add(choice)
-                if choice not in taken or place(taken[choice], tried):
+                if choice not in taken or assign(taken[choice], tried):
                     taken[choice] = key
                     return True
         return False
 
-    return [key for key in choices if not place(key, set())]
+    return [key for key in choices if not assign(key, set())]
 
 
 def _check_answers(history: History, replay: Replay) -> Iterator[str]:

@@ -15,7 +15,7 @@ from jepsen_lite.replay.codes import CREATED, DELETED, GUARD
 from tests.sim.history import History, Holding, Outcome
 from tests.sim.replay import Replay, owner_of, replay_of
 
-PLACES_AFTER = 1 << 62
+NEVER = 1 << 62
 
 
 def check(history: History) -> list[str]:
@@ -39,7 +39,7 @@ class _Grant:
     def __init__(self, owner: int, data: bytes) -> None:
         self.owner = owner
         self.data = data
-        self.removed = PLACES_AFTER
+        self.removed = NEVER
 
 
 def _grants(replay: Replay) -> dict[tuple[str, int], _Grant]:
@@ -103,7 +103,7 @@ def _check_alone(history: History, grants: dict[tuple[str, int], _Grant]) -> Ite
         grant = grants.get((holding.path, holding.token))
         if grant is None or not holding.acted_us:
             continue
-        gone_us = history.applied_us.get(grant.removed, PLACES_AFTER)
+        gone_us = history.applied_us.get(grant.removed, NEVER)
         late = [acted_us for acted_us in holding.acted_us if acted_us > gone_us]
         if late:
             gone = f"entry {grant.removed} gave it away at {gone_us} us"

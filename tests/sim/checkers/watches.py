@@ -127,12 +127,12 @@ class _Stream:
 
     def event(self, revision: int, changes: Changes) -> list[str]:
         """All changes of one revision arrived."""
-        problems = self._check_place(revision)
+        problems = self._check_position(revision)
         self.told, self.newest = max(self.told, revision), max(self.newest, revision)
         problems += self._check_content(revision, changes)
         return problems
 
-    def _check_place(self, revision: int) -> list[str]:
+    def _check_position(self, revision: int) -> list[str]:
         if revision == self.newest:
             return [f"watches/unique: {self.name}: {revision} came twice"]
         if revision < self.newest:
@@ -239,18 +239,18 @@ def _check_subscription(
     problems: list[str] = []
     seen = iter([*subscription.seen, (len(subscription.heard) + 1, -1)])
     count, revision = next(seen)
-    for place in range(len(subscription.heard) + 1):
-        while count == place:
+    for position in range(len(subscription.heard) + 1):
+        while count == position:
             if stream.told < 0 and sure >= 0:
                 stream.start(sure)
             lists_next = all(
-                changes is None for _, changes in subscription.heard[place : place + 1]
+                changes is None for _, changes in subscription.heard[position : position + 1]
             )
             if stream.told >= 0 and not (lists_next and stream.is_cut_off(cuts)):
                 problems += stream.replied(revision)
             count, revision = next(seen)
-        if place < len(subscription.heard):
-            problems += _hear(stream, *subscription.heard[place], sure, heard)
+        if position < len(subscription.heard):
+            problems += _hear(stream, *subscription.heard[position], sure, heard)
     return problems
 
 

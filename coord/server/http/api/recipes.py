@@ -33,7 +33,7 @@ from coord.model.types import ReadLevel
 from coord.model.work_queues import QUEUE_MARK
 from coord.model.znode import Stat
 from coord.server.http.backend.local_client import Caller
-from coord.server.http.backend.lock_queue import CallerChannel, Grant, Line
+from coord.server.http.backend.lock_queue import CallerChannel, Grant, LockQueue
 from coord.server.http.backend.parents import PARENTS_MAX
 from coord.server.http.common.forms import acl_of, value_fields, value_of
 from coord.server.http.common.params import member
@@ -229,15 +229,15 @@ class Look:
         self.revision = self._node.reader.revision
         return names, Stat.unpack(stat).num_children
 
-    def line(self, path: str) -> Steps[dict[str, Any] | None]:
+    def lock_queue(self, path: str) -> Steps[dict[str, Any] | None]:
         """A lock or an election."""
         if (listed := (yield from self.names(path))) is None:
             return None
-        line = queue_of(listed[0])
+        queue = queue_of(listed[0])
         yield from self._load(join(path, HOLDER))
         holder = self._holder(path)
         told = []
-        for name in line[: WAITERS_TOLD_MAX + 1]:
+        for name in queue[: WAITERS_TOLD_MAX + 1]:
             if child := (yield from self.child(path, name)):
                 told.append(entry_of(*child))  # noqa: PERF401 - a comprehension cannot pause
         # A stray znode is persistent, so it has no session.
@@ -247,7 +247,7 @@ class Look:
             "path": path,
             "holder": holder,
             "waiters": waiters[:WAITERS_TOLD_MAX],
-            "waiting": len(line) - (len(told) - len(waiters)),
+            "waiting": len(queue) - (len(told) - len(waiters)),
         }
 
     def group(self, path: str) -> Steps[dict[str, Any] | None]:
@@ -368,8 +368,8 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
         raise BadArgumentsError(f"wait_ms must be from 0 to {WAIT_MS_MAX}")
     data, acl = await _value_and_acl(call, body)
     async with call.caller() as caller:
-        line = Line(caller, lambda _names: call.take_turn(), path, kind, data, acl)
-        found = await line.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
+        queue = LockQueue(caller, lambda _names: call.take_turn(), path, kind, data, acl)
+        found = await queue.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
     if isinstance(found, Grant):
         return answer({"granted": True, "path": path, "guard": found.guard, "token": found.token})
     told = {"granted": False, "path": path, "place": found.name, "before": found.before}
@@ -379,7 +379,9 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
 async def _release(call: Call, kind: str) -> web.StreamResponse:
     """Give up the hold, or the place in line."""
     async with call.caller() as caller:
-        released = await Line(caller, lambda _names: call.take_turn(), call.path, kind, b"").leave()
+        released = await LockQueue(
+            caller, lambda _names: call.take_turn(), call.path, kind, b""
+        ).leave()
     return answer({"released": released, "path": call.path})
 
 
@@ -433,7 +435,7 @@ _HOLDER: Final = obj({
     "since_ms": MILLISECONDS,
     **VALUE,
 })  # fmt: skip
-_LINE: Final = {
+_LOCK_QUEUE: Final = {
     "path": PATH,
     "holder": or_null(_HOLDER),
     "waiters": array(obj(ENTRY)),
@@ -505,11 +507,12 @@ def looking(kind: Kind, says: str) -> tuple[Endpoint, ...]:
     )  # fmt: skip
 
 
-def _line(kind: str) -> tuple[Endpoint, ...]:
+def _lock_endpoints(kind: str) -> tuple[Endpoint, ...]:
     path = f"/v1/{kind}s/{{path}}"
     return (
         *looking(
-            marked_kind(kind, f"{kind}s", Look.line, _LINE), f"Get the {kind}'s holder and queue"
+            marked_kind(kind, f"{kind}s", Look.lock_queue, _LOCK_QUEUE),
+            f"Get the {kind}'s holder and queue",
         ),
         Endpoint(
             "POST",
@@ -533,8 +536,8 @@ def _line(kind: str) -> tuple[Endpoint, ...]:
 
 
 ENDPOINTS: Final = (
-    *_line("lock"),
-    *_line("election"),
+    *_lock_endpoints("lock"),
+    *_lock_endpoints("election"),
     *looking(SERVICE, "Get a service's members"),
     Endpoint(
         "POST",

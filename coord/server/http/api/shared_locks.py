@@ -33,22 +33,24 @@ def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     if mark is None or (listed := (yield from look.names(path))) is None:
         return None
     permits = int(mark[1]) if mark[1] else None
-    line = queue_of(listed[0])
+    queue = queue_of(listed[0])
     # A stray znode is persistent, and clients pass over it.
-    first = yield from _entries(look, path, line[:WAITERS_TOLD_MAX], permits)
+    first = yield from _entries(look, path, queue[:WAITERS_TOLD_MAX], permits)
     strays = {it["name"] for it in first if not it["session"]}
-    line = [name for name in line if name not in strays]
+    queue = [name for name in queue if name not in strays]
     # Contenders are admitted in order, so the holders are the start of the line.
     holding = bisect_left(
-        range(len(line)), True, key=lambda at: bool(blockers_of(line[at], line[:at], permits or 1))
+        range(len(queue)),
+        True,
+        key=lambda at: bool(blockers_of(queue[at], queue[:at], permits or 1)),
     )
     return {
         "path": path,
         "permits": permits,
-        "holders": (yield from _entries(look, path, line[:holding], permits)),
+        "holders": (yield from _entries(look, path, queue[:holding], permits)),
         "holding": holding,
-        "waiters": (yield from _entries(look, path, line[holding:], permits)),
-        "waiting": len(line) - holding,
+        "waiters": (yield from _entries(look, path, queue[holding:], permits)),
+        "waiting": len(queue) - holding,
     }
 
 

@@ -49,7 +49,7 @@ class Grant(NamedTuple):
     token: int
 
 
-class Place(NamedTuple):
+class QueuePosition(NamedTuple):
     """Not held yet. ``before``: how many stand in front; ``behind``: the node to wait for."""
 
     name: str
@@ -80,7 +80,7 @@ class CallerChannel:
         return await names_in_pages(self._caller.ask, request._replace(limit=PAGE_CHILDREN_MAX))
 
 
-class Line:
+class LockQueue:
     """One recipe's line, for one session."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Line:
         self._data = data
         self._record = join(path, HOLDER)
 
-    async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | Place:
+    async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | QueuePosition:
         """The grant, or after ``wait_s`` the place, which is kept. ``is_gone``: whoever waits has
         hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
         deadline = asyncio.get_running_loop().time() + wait_s
@@ -117,7 +117,7 @@ class Line:
     async def _claim(self) -> None:
         await self._steps.claim(PARENTS_MAX)
 
-    async def _try(self) -> Grant | Place:
+    async def _try(self) -> Grant | QueuePosition:
         async with self._caller.standing:
             own = await self._own()
             if HOLDER in own:
@@ -136,7 +136,7 @@ class Line:
                     await self._leave()  # A refused contender must not block the queue.
                     raise
 
-    async def _advance(self, contender: str) -> Grant | Place:
+    async def _advance(self, contender: str) -> Grant | QueuePosition:
         ahead, blocker = await self._steps.position(contender)
         while ahead and await self._is_stray(ahead[-1]):
             ahead.pop()
@@ -144,7 +144,7 @@ class Line:
         if blocker is None and (stat := await self._steps.grant(contender, self._data)):
             await self._steps.confirm()
             return Grant(self._record, stat.mzxid)
-        return Place(contender, len(ahead), blocker or HOLDER)
+        return QueuePosition(contender, len(ahead), blocker or HOLDER)
 
     async def _is_stray(self, name: str) -> bool:
         """A persistent znode with a contender's name would never leave the queue."""

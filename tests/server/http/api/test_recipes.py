@@ -97,7 +97,7 @@ async def test_writes_are_fenced_by_the_token(api: Api) -> None:
     assert (await api.get("/v1/nodes/report"))["value"] == "1"
 
 
-async def test_a_place_that_was_deleted_is_taken_anew(api: Api) -> None:
+async def test_a_contender_that_was_deleted_is_created_again(api: Api) -> None:
     """At the end of the line; nobody is granted twice."""
     first, second = await api.lease(), await api.lease()
     await api.post(LOCK, {}, headers=first)
@@ -108,7 +108,7 @@ async def test_a_place_that_was_deleted_is_taken_anew(api: Api) -> None:
     assert again["place"] != waiting["place"]
 
 
-async def test_a_place_that_holds_something_else_is_refused(api: Api) -> None:
+async def test_a_path_that_holds_something_else_is_refused(api: Api) -> None:
     """Other libraries' contenders and ours would both be granted."""
     own = await api.lease()
     await api.post("/v1/nodes/other", {"value": "data"})

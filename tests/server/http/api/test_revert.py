@@ -239,11 +239,11 @@ async def test_a_revert_counts_as_long_work_while_it_writes(api, monkeypatch):
     good = made(api)
     write(api, put("/app/a", b"bad"))
     _, body = await previewed(api, good)
-    api.server.services.long_work = places = asyncio.Semaphore(1)
+    api.server.services.long_work = slots = asyncio.Semaphore(1)
     write_one, held = Caller.write_one, []
 
     async def observed(*arguments):
-        held.append(places.locked())
+        held.append(slots.locked())
         return await write_one(*arguments)
 
     monkeypatch.setattr(Caller, "write_one", observed)

@@ -51,9 +51,9 @@ class PageCluster(Cluster):
             self.nodes[n].start(self.initial, "--set", f"node.http={self.http[n]}")
         return int([self.nodes[n].wait_ready() for n in which][-1]["leader"])
 
-    def url(self, node: int, place: str = "#/tree/") -> str:
+    def url(self, node: int, route: str = "#/tree/") -> str:
         """Where a node shows something."""
-        return f"http://{self.http[node]}/{place}"
+        return f"http://{self.http[node]}/{route}"
 
 
 @pytest.fixture(scope="session")
@@ -102,9 +102,9 @@ class Tab:
         if message.type in {"error", "warning"}:
             self.errors.append(f"{message.text} ({message.location.get('url')})")
 
-    def open(self, place: str = "#/tree/", node: int = 1) -> Page:
+    def open(self, route: str = "#/tree/", node: int = 1) -> Page:
         """Show a place, live."""
-        self.page.goto(self.cluster.url(node, place))
+        self.page.goto(self.cluster.url(node, route))
         self.page.locator("#topbar").get_by_text("live", exact=True).wait_for()
         return self.page
 

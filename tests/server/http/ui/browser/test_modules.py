@@ -113,8 +113,8 @@ def test_an_address_is_read_as_it_was_written(page: Page) -> None:
     paths = ["/", "/a", "/a b/c?d#e", "/%2f", "/日本/😀", "/&amp;=+"]
     body = "return x.map(p => m.parseAddress(m.address('tree', p, { at: 7 })));"
     found = run(page, "paths", body, paths)
-    assert [place["path"] for place in found] == paths
-    assert all(place["query"] == {"at": "7"} for place in found)
+    assert [route["path"] for route in found] == paths
+    assert all(route["query"] == {"at": "7"} for route in found)
     assert run(page, "paths", "return m.parseAddress('#/tree/%E0%A4%A').path;") == "/"
 
 

@@ -59,7 +59,7 @@ def test_nothing_is_cut_off(tab, client, width, height):
 
     with client.lock(f"{top}/lock"), client.watch(path):
         member = client.group(f"{top}/api").join(LONG, record.encode())
-        for place, text in (
+        for route, text in (
             ("services", "10.0.0.1:80"),
             ("sessions", "orders-service"),
             (f"sessions/{client.session_id}", "Ephemeral znodes"),
@@ -70,13 +70,13 @@ def test_nothing_is_cut_off(tab, client, width, height):
             (f"tree{path}?tab=deleted", "Ephemeral znodes are not listed"),
             (f"tree{path}?tab=access", "everybody"),
         ):
-            tab.open(f"#/{place}")
+            tab.open(f"#/{route}")
             check(text)
-            if place == "services" and width < height:
+            if route == "services" and width < height:
                 assert heading_of(page, re.compile("^unhealthy")) == '"Status"'
-            if place == "cluster":
+            if route == "cluster":
                 assert heading_of(page, "leader") == '"Role"'
-            if place.endswith("history"):
+            if route.endswith("history"):
                 assert heading_of(page, "session") == '"Changed by"'
         member.leave()
 

@@ -216,11 +216,11 @@ def active(page: Page, name: str) -> None:
     )
 
 
-@pytest.mark.parametrize("place", ["#/tree/", "#/services", "#/sessions", "#/cluster"])
-def test_whatever_can_be_focused_has_a_name(tab: Tab, client: SyncClient, place: str) -> None:
+@pytest.mark.parametrize("route", ["#/tree/", "#/services", "#/sessions", "#/cluster"])
+def test_whatever_can_be_focused_has_a_name(tab: Tab, client: SyncClient, route: str) -> None:
     """A screen reader has words for every control."""
     assert client.session_id
-    page = tab.open(place)
+    page = tab.open(route)
     page.wait_for_function("() => !document.querySelector('#main [aria-busy=true]')")
     session = tab.context.new_cdp_session(page)
     tree = session.send("Accessibility.getFullAXTree")

@@ -36,8 +36,8 @@ function route() {
     showSignIn();
     return;
   }
-  const place = parseAddress(location.hash);
-  const name = place.view in MAKERS ? place.view : "tree";
+  const target = parseAddress(location.hash);
+  const name = target.view in MAKERS ? target.view : "tree";
   const view = viewOf(name);
   if (view !== shown) {
     shown?.leave();
@@ -46,7 +46,7 @@ function route() {
     shell.setView(name);
     if (name !== "tree") app.setAsOf(null);
   }
-  view.show(place).catch((error) => toast(error.message));
+  view.show(target).catch((error) => toast(error.message));
 }
 
 document.querySelector(".skip").addEventListener("click", (event) => {

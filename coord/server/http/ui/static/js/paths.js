@@ -17,11 +17,11 @@ export function nameOf(path) {
 }
 
 /** "/", "/a", "/a/b" for "/a/b". */
-export function lineOf(path) {
-  const line = [ROOT];
-  for (let at = path.indexOf("/", 1); at > 0; at = path.indexOf("/", at + 1)) line.push(path.slice(0, at));
-  if (path !== ROOT) line.push(path);
-  return line;
+export function pathsTo(path) {
+  const paths = [ROOT];
+  for (let at = path.indexOf("/", 1); at > 0; at = path.indexOf("/", at + 1)) paths.push(path.slice(0, at));
+  if (path !== ROOT) paths.push(path);
+  return paths;
 }
 
 /** The tree's order, that of UTF-8 bytes: code points, where JavaScript would compare UTF-16. */

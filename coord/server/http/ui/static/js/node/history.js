@@ -174,18 +174,18 @@ export class HistoryTab {
       replace(this.difference, h("p.empty", {}, "Two versions are needed for a comparison."));
       return;
     }
-    const { path, picked, difference: place } = this;
+    const { path, picked, difference: container } = this;
     let sides;
     try {
       sides = await Promise.all([picked.from, picked.to].map((revision) => this.withValue(revision)));
     } catch (problem) {
       replace(
-        place,
+        container,
         problemBox(problem, () => this.drawDifference()),
       );
       return;
     }
-    if (path === this.path && picked === this.picked && place === this.difference)
+    if (path === this.path && picked === this.picked && container === this.difference)
       this.fillDifference(...sides);
   }
 

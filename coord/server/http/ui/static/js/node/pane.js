@@ -6,7 +6,7 @@ import { badge, empty, namedSession, problemBox, tabs } from "/page/js/controls.
 import { h, keepFocus, replace } from "/page/js/dom.js";
 import { bytes as size, counted, namedText, shownName, when } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
-import { address, escaped, lineOf, nameOf, parentOf, ROOT } from "/page/js/paths.js";
+import { address, escaped, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 import { accessTab } from "/page/js/node/access.js";
 import { detailsTab } from "/page/js/node/details.js";
 import { askDelete } from "/page/js/node/delete.js";
@@ -159,9 +159,9 @@ export class NodePane {
   }
 
   crumbs() {
-    const line = lineOf(this.path);
-    const parts = line.flatMap((path, at) => {
-      const isLast = at === line.length - 1;
+    const paths = pathsTo(this.path);
+    const parts = paths.flatMap((path, at) => {
+      const isLast = at === paths.length - 1;
       const link = h(
         "a",
         { href: nodeAddress(path), "aria-current": isLast ? "page" : null },

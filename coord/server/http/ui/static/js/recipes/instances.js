@@ -6,7 +6,7 @@ import { badge } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { count, counted, namedText, pathElement, sessionName, shownName, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
-import { openRowDialog, place, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 
 const INSTANCES_SHOWN = 12;
 /** By status, in display order. A "member" of a group is not an instance record. */
@@ -23,7 +23,7 @@ export function servicesPanel(title, entries, { filter, expanded, toggle, renew 
     const button = rowButton(`more ${entry.path}`, label, null, () => toggle(entry.path));
     if (more) shown.push([h("td", { colspan: 5 }, button)]);
     if (!shown.length) shown.push([h("td.faint", { colspan: 5 }, "no instances")]);
-    const head = h("td", { rowspan: shown.length }, place(entry.path), h("div.muted.small", {}, summary(entry)));
+    const head = h("td", { rowspan: shown.length }, treeLink(entry.path), h("div.muted.small", {}, summary(entry)));
     // The hidden cell keeps a row's second column from being styled as its first.
     return shown.map((cells, at) => h("tr", {}, at ? h("td", { hidden: true }) : head, cells));
   });

@@ -4,7 +4,7 @@ import { shortened, withClientName } from "/page/js/clients.js";
 import { badge, sessionLink } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
 import { count, counted, when } from "/page/js/format.js";
-import { place, tablePanel, word } from "/page/js/recipes/parts.js";
+import { treeLink, tablePanel, word } from "/page/js/recipes/parts.js";
 
 const WAITERS_SHOWN = 12;
 
@@ -16,7 +16,7 @@ export function sharedLocksPanel(title, entries) {
     h(
       "tr",
       {},
-      h("td", {}, place(entry.path), h("div.muted.small", {}, sharedLockKind(entry.permits))),
+      h("td", {}, treeLink(entry.path), h("div.muted.small", {}, sharedLockKind(entry.permits))),
       h("td", {}, usage(entry)),
       h("td", {}, queue(entry.holders, entry.holding, "holder")),
       h("td", {}, queue(entry.waiters, entry.waiting, "waiter")),
@@ -44,7 +44,7 @@ function holds(title, entries, [verb, none, waiter]) {
     h(
       "tr",
       {},
-      h("td", {}, place(path)),
+      h("td", {}, treeLink(path)),
       h(
         "td",
         {},

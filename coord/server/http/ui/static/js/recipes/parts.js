@@ -21,7 +21,7 @@ export function word(one) {
     : h("bdi", {}, shownName(text.length > WORD_MAX ? `${text.slice(0, WORD_MAX)}…` : text));
 }
 
-export const place = (path) => h("a.link", { href: address("tree", path) }, pathElement(path));
+export const treeLink = (path) => h("a.link", { href: address("tree", path) }, pathElement(path));
 
 export function tablePanel(title, headings, rows, shown) {
   const cells = headings.map(([text, cls]) => h(`th.${cls}`, { scope: "col" }, text));

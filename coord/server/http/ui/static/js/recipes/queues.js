@@ -6,7 +6,7 @@ import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
 import { count, counted, namedText, when } from "/page/js/format.js";
 import { address, escaped, join } from "/page/js/paths.js";
-import { openRowDialog, place, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
+import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 
 const LETTERS_A_PAGE = 100;
 
@@ -18,7 +18,7 @@ export function queuesPanel(title, entries, { renew }) {
     return h(
       "tr",
       {},
-      h("td", {}, place(path)),
+      h("td", {}, treeLink(path)),
       h("td", {}, figure(depth)),
       h("td", {}, figure(claimed)),
       h("td", {}, dead ? badge(count(dead), "bad") : figure(dead)),

@@ -2,7 +2,7 @@
 
 import { readQuery } from "/page/js/app.js";
 import { get } from "/page/js/api.js";
-import { escaped, find, lineOf, nameOf, ROOT } from "/page/js/paths.js";
+import { escaped, find, pathsTo, nameOf, ROOT } from "/page/js/paths.js";
 
 const FIRST_PAGE = 200;
 const PAGE = 1000;
@@ -90,10 +90,10 @@ export class Loader {
 
   /** Open what is above `path` and read until its row is known, as long as it `isWanted`. */
   async reveal(path, isWanted) {
-    const line = lineOf(path);
-    for (const [at, ancestor] of line.slice(0, -1).entries()) {
+    const paths = pathsTo(path);
+    for (const [at, ancestor] of paths.slice(0, -1).entries()) {
       const directory = this.tree.open(ancestor);
-      const name = nameOf(line[at + 1]);
+      const name = nameOf(paths[at + 1]);
       while (find(directory.names, name) < 0) {
         const known = directory.names.length;
         if (directory.isComplete || !isWanted()) return;

@@ -5,7 +5,7 @@
 // of the rest are "waiting" until the prefix reaches them. Cost of finding a row: the directories
 // open above it, not the rows.
 
-import { compareNames, find, join, lineOf, nameOf, parentOf, ROOT } from "/page/js/paths.js";
+import { compareNames, find, join, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 
 /** Where the names behind `name` begin. */
 function positionAfter(names, name) {
@@ -232,7 +232,7 @@ export class Tree {
   indexOf(path) {
     if (path === ROOT) return 0;
     let at = 0;
-    for (const ancestor of lineOf(path).slice(1)) {
+    for (const ancestor of pathsTo(path).slice(1)) {
       const directory = this.directories.get(parentOf(ancestor));
       const index = directory ? find(directory.names, nameOf(ancestor)) : -1;
       if (index < 0) return -1;

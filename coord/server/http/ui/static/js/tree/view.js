@@ -66,7 +66,7 @@ export class TreeView extends EventTarget {
     }
     for (const [key, element] of this.rows) if (!drawn.has(key)) element.remove();
     this.rows = drawn;
-    this.place([...drawn.values()]);
+    this.arrange([...drawn.values()]);
     const active = drawn.get(this.tree.active);
     setAttributes(this.element, { "aria-activedescendant": active ? active.id : null });
     for (const [path, upTo] of needed) this.emit("need", { path, upTo });
@@ -75,7 +75,7 @@ export class TreeView extends EventTarget {
   }
 
   /** Rows stand in the document in the order in which they are seen. */
-  place(elements) {
+  arrange(elements) {
     for (const [at, element] of elements.entries()) {
       if (this.sizer.children[at] !== element)
         this.sizer.insertBefore(element, this.sizer.children[at] ?? null);

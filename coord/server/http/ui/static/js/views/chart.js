@@ -92,10 +92,10 @@ export class Chart {
         ),
       ];
     const last = this.samples.length - 1;
-    return [0, Math.round(last / 2), last].map((at, place) =>
+    return [0, Math.round(last / 2), last].map((at, position) =>
       s(
         "text.axis",
-        { x: this.x(at), y: HEIGHT - 4, "text-anchor": ["start", "middle", "end"][place] },
+        { x: this.x(at), y: HEIGHT - 4, "text-anchor": ["start", "middle", "end"][position] },
         moment(this.samples[at].wall_ms),
       ),
     );

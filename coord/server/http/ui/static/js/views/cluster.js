@@ -251,7 +251,7 @@ function leaders({ leaders: found, leader, term }) {
     "div.panel-body.tall",
     { tabindex: 0, role: "region", "aria-label": "Leaders, newest first" },
     h(
-      "ol.line-of",
+      "ol.timeline",
       {},
       found.map((one, at) =>
         h(

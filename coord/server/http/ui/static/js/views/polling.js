@@ -14,8 +14,8 @@ export class PollingView {
     this.element = h("div.page", { "aria-label": title });
   }
 
-  show(place) {
-    this.place = place;
+  show(target) {
+    this.target = target;
     this.isShown = true;
     document.title = `${this.title} · coord`;
     if (this.answer === null) replace(this.element, h("p.empty", { "aria-busy": "true" }, "Loading…"));
@@ -31,7 +31,7 @@ export class PollingView {
     clearTimeout(this.timer);
     const serial = ++this.serial;
     try {
-      const answer = await this.ask(this.place);
+      const answer = await this.ask(this.target);
       if (serial !== this.serial || !this.isShown) return;
       this.answer = answer;
       this.problem = null;
@@ -54,13 +54,13 @@ export class PollingView {
   }
 
   render() {
-    const places = scrolled(this.element).map(([name, it]) => [name, it.scrollTop, it.scrollLeft]);
+    const offsets = scrolled(this.element).map(([name, it]) => [name, it.scrollTop, it.scrollLeft]);
     const problem = this.problem ? problemBox(this.problem, () => this.refresh()) : null;
     keepFocus(this.element, () =>
       replace(this.element, problem, ...(this.answer === null ? [] : this.draw(this.answer))),
     );
     const drawn = new Map(scrolled(this.element));
-    for (const [name, top, left] of places) drawn.get(name)?.scrollTo(left, top);
+    for (const [name, top, left] of offsets) drawn.get(name)?.scrollTo(left, top);
   }
 }
 

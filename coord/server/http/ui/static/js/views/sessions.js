@@ -170,7 +170,7 @@ function detail(one) {
     ),
     panel(
       isOpen ? "Timeline" : "Why it ended",
-      h("div.panel-body", {}, h("ol.line-of", {}, story(one, isOpen))),
+      h("div.panel-body", {}, h("ol.timeline", {}, story(one, isOpen))),
     ),
     paths(
       isOpen ? "Ephemeral znodes" : "Deleted ephemeral znodes",
