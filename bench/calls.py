@@ -57,7 +57,7 @@ class ProfiledCoord(Coord):
 def _set_profiling(servers: Servers, *, is_on: bool) -> None:
     for number in range(servers.count):
         servers.signal(number, signal.SIGPROF)
-    marks = [servers.home(number) / "profiling" for number in range(servers.count)]
+    marks = [servers.directory_of(number) / "profiling" for number in range(servers.count)]
     wait_until(lambda: all(it.exists() == is_on for it in marks), "the profilers have switched")
 
 
@@ -69,7 +69,9 @@ def profile(servers: Servers, sets: int) -> pstats.Stats:
         for _ in range(sets):
             client.set("/value", VALUE)
         _set_profiling(servers, is_on=False)
-    return pstats.Stats(*(str(servers.home(it) / "calls.prof") for it in range(servers.count)))
+    return pstats.Stats(
+        *(str(servers.directory_of(it) / "calls.prof") for it in range(servers.count))
+    )
 
 
 def per_write(stats: pstats.Stats, sets: int) -> Figures:

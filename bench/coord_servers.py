@@ -35,7 +35,7 @@ class Coord(Servers):
             f"{n + 1}={self.address(n, 1)}/{self.address(n)}" for n in range(self.count)
         )
         client, peer = self.address(number), self.address(number, 1)
-        return serve_command(number + 1, self.home(number) / "data", client, peer, initial)
+        return serve_command(number + 1, self.directory_of(number) / "data", client, peer, initial)
 
     def environment(self) -> dict[str, str]:
         """With our packages first on the path, as nodes run in a directory of their own."""
@@ -68,7 +68,7 @@ class Coord(Servers):
         return str(re.findall(r"Zxid: (\w+)", word(self.address(0), "srvr")))
 
     def _flushed_ns(self, number: int) -> int:
-        files = self.home(number).glob("data/tree-*/data.mdb")
+        files = self.directory_of(number).glob("data/tree-*/data.mdb")
         return max(file.stat().st_mtime_ns for file in files)
 
 

@@ -40,7 +40,7 @@ class ZooKeeper(Servers):
     def prepare(self, number: int) -> None:
         """Write its configuration."""
         super().prepare(number)
-        data = self.home(number) / "data"
+        data = self.directory_of(number) / "data"
         data.mkdir(exist_ok=True)
         (data / "myid").write_text(f"{number + 1}\n", encoding="ascii")
         settings = {
@@ -58,13 +58,13 @@ class ZooKeeper(Servers):
             quorum, election = (self.port + 10 * purpose + other for purpose in (1, 2))
             settings[f"server.{other + 1}"] = f"{HOST}:{quorum}:{election}"
         text = "".join(f"{name}={value}\n" for name, value in settings.items())
-        (self.home(number) / "zoo.cfg").write_text(text, encoding="ascii")
+        (self.directory_of(number) / "zoo.cfg").write_text(text, encoding="ascii")
 
     def command(self, number: int) -> list[str]:
         """One server."""
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         heap = ["-Xms512m", "-Xmx1g"]
-        return ["java", *heap, "-cp", str(JAR), main, str(self.home(number) / "zoo.cfg")]
+        return ["java", *heap, "-cp", str(JAR), main, str(self.directory_of(number) / "zoo.cfg")]
 
     def is_ready(self) -> bool:
         """One leads, all others follow."""
@@ -87,7 +87,7 @@ class Etcd(Servers):
         members = [f"n{n}=http://{self.address(n, 1)}" for n in range(self.count)]
         flags = {
             "name": f"n{number}",
-            "data-dir": self.home(number) / "data",
+            "data-dir": self.directory_of(number) / "data",
             "listen-client-urls": client,
             "advertise-client-urls": client,
             "listen-peer-urls": peer,

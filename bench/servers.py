@@ -91,9 +91,9 @@ class Servers(ABC):
 
     def prepare(self, number: int) -> None:
         """Make what one server needs before its first start."""
-        self.home(number).mkdir(parents=True, exist_ok=True)
+        self.directory_of(number).mkdir(parents=True, exist_ok=True)
 
-    def home(self, number: int) -> Path:
+    def directory_of(self, number: int) -> Path:
         """The directory of one server."""
         return self.directory / f"{self.name}-{number}"
 
@@ -134,10 +134,10 @@ class Servers(ABC):
     def spawn(self, number: int) -> None:
         """Start one server that does not run; does not wait for it."""
         assert self._processes[number] is None
-        with (self.home(number) / "output.log").open("ab") as log:
+        with (self.directory_of(number) / "output.log").open("ab") as log:
             self._processes[number] = subprocess.Popen(
                 self.command(number),
-                cwd=self.home(number),
+                cwd=self.directory_of(number),
                 env=self.environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -183,7 +183,7 @@ class Servers(ABC):
         """The end of what the servers have printed."""
         lines: list[str] = []
         for number in range(self.count):
-            log = self.home(number) / "output.log"
+            log = self.directory_of(number) / "output.log"
             if log.exists():
                 text = log.read_text(encoding="utf-8", errors="replace")
                 lines += [f"{self.name}-{number}: {line}" for line in text.splitlines()]

@@ -72,10 +72,10 @@ class Secure(Plain):
     def prepare(self, number: int) -> None:
         """Issue the server's certificate."""
         super().prepare(number)
-        home = CertificateDirectory(self.directory / "certs")
-        home.open_ca(create=True)
-        home.ensure(Holder.server([number + 1], []))
-        self.tls = tls_context(home.ensure(Holder.client("bench")).path)
+        certificates = CertificateDirectory(self.directory / "certs")
+        certificates.open_ca(create=True)
+        certificates.ensure(Holder.server([number + 1], []))
+        self.tls = tls_context(certificates.ensure(Holder.client("bench")).path)
 
     def command(self, number: int) -> list[str]:
         """One server."""
@@ -222,9 +222,9 @@ def main() -> int:
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     with contextlib.ExitStack() as stack:
-        home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-tls-")))
-        plain = stack.enter_context(Plain(home, options.port))
-        secure = stack.enter_context(Secure(home, options.port + 30))
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-tls-")))
+        plain = stack.enter_context(Plain(directory, options.port))
+        secure = stack.enter_context(Secure(directory, options.port + 30))
         for work in ("get", "set"):
             rates = [
                 [uvloop.run(rate(cluster, work, options.seconds)) for cluster in (plain, secure)]

@@ -49,7 +49,10 @@ def main() -> None:
     Coord.packages = (parser.parse_args().folder.resolve(),)
     tools.build()
     port = free_port((0, 1, 2, 10, 11, 12))
-    with tempfile.TemporaryDirectory(prefix="bench-") as home, Coord(Path(home), port) as nodes:
+    with (
+        tempfile.TemporaryDirectory(prefix="bench-") as directory,
+        Coord(Path(directory), port) as nodes,
+    ):
         train(nodes)
 
 

@@ -38,7 +38,7 @@ class Mailbox:
             self._wait_readable = partial(hubs.trampoline, read=True)
             self.new_queue = module.Queue
         self._thread_id = original("_thread", "get_ident")
-        self._home = self._thread_id()
+        self._owner_thread = self._thread_id()
         self._forks = fork_count()
         self._posted: deque[Callable[[], object] | None] = deque()
         self._receiver, self._sender = socket.socketpair()
@@ -54,12 +54,15 @@ class Mailbox:
     @property
     def can_yield(self) -> bool:
         """Whether the caller can wait for a posted function. Signal handlers may run in the hub."""
-        return self._thread_id() == self._home and not self.is_blocked_by_caller
+        return self._thread_id() == self._owner_thread and not self.is_blocked_by_caller
 
     @property
     def is_blocked_by_caller(self) -> bool:
         """Whether no posted function can run while the caller waits."""
-        return self._thread_id() == self._home and self.current() in (self._greenlet, self._hub())
+        return self._thread_id() == self._owner_thread and self.current() in (
+            self._greenlet,
+            self._hub(),
+        )
 
     def post(self, function: Callable[[], object] | None) -> None:
         """Run ``function`` soon; None closes the mailbox. Any thread may call this."""

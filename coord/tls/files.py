@@ -39,12 +39,14 @@ class TlsFiles(NamedTuple):
         A directory without a certificate and key serves a client that only verifies the server.
         """
         if directory:
-            home = Path(directory)
-            if not os.path.isdir(home):  # noqa: PTH112 - Path.is_dir raises PermissionError
-                raise ConfigError(f"the TLS directory {home} does not exist or is not a directory")
-            ca = ca or home / CA_FILE
-            if not cert and any(os.path.lexists(home / name) for name in (CERT_FILE, KEY_FILE)):
-                cert, key = home / CERT_FILE, key or home / KEY_FILE
+            cert_dir = Path(directory)
+            if not os.path.isdir(cert_dir):  # noqa: PTH112 - Path.is_dir raises PermissionError
+                raise ConfigError(
+                    f"the TLS directory {cert_dir} does not exist or is not a directory"
+                )
+            ca = ca or cert_dir / CA_FILE
+            if not cert and any(os.path.lexists(cert_dir / name) for name in (CERT_FILE, KEY_FILE)):
+                cert, key = cert_dir / CERT_FILE, key or cert_dir / KEY_FILE
         if key and not cert:
             raise ConfigError(f"the TLS key {os.fspath(key)} was given without its certificate")
         return cls(*(Path(each).absolute() if each else None for each in (ca, cert, key)))

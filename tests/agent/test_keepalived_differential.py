@@ -145,19 +145,19 @@ class Pair:
         self.addresses = [it for it in ("192.0.2.100", "192.0.2.101") if it in config]
         for name, state, priority in ("a", "MASTER", 150), ("b", "BACKUP", 100):
             host = self.hosts[name]
-            host.directory = home = directory / name
-            home.mkdir()
-            values = {"directory": home, "state": state, "priority": priority}
-            (home / "conf").write_text(string.Template(GLOBAL + config).substitute(values))
-            (home / "notify").write_text(NOTIFY)
-            (home / "notify").chmod(0o755)
-            (home / "roles").touch()
-            host.log = stack.enter_context((home / "log").open("a"))
+            host.directory = work_dir = directory / name
+            work_dir.mkdir()
+            values = {"directory": work_dir, "state": state, "priority": priority}
+            (work_dir / "conf").write_text(string.Template(GLOBAL + config).substitute(values))
+            (work_dir / "notify").write_text(NOTIFY)
+            (work_dir / "notify").chmod(0o755)
+            (work_dir / "roles").touch()
+            host.log = stack.enter_context((work_dir / "log").open("a"))
             host.ip("link add name uplink up type veth peer name modem", "link set modem up")
             # Its own host name and state, and a /sys that shows its own devices.
             setup = f'hostname {name} && mount -t sysfs sysfs /sys && exec "$@"'
             host.prefix += ["unshare", "--uts", "--mount", "sh", "-c", setup, "sh"]
-            host.prefix += ["env", f"STATE_DIRECTORY={home}"]
+            host.prefix += ["env", f"STATE_DIRECTORY={work_dir}"]
 
     def observe(self):
         """For each host, its addresses and the role that its last notify script set."""

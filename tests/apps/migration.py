@@ -26,9 +26,9 @@ class Host:
     """The files and the one server process of a ZooKeeper host."""
 
     def __init__(self, directory, number):
-        self.home = directory / f"host-{number}"
-        self.data, self.zoo_cfg = self.home / "zookeeper", self.home / "zoo.cfg"
-        self.config = self.home / "coord.toml"
+        self.work_dir = directory / f"host-{number}"
+        self.data, self.zoo_cfg = self.work_dir / "zookeeper", self.work_dir / "zoo.cfg"
+        self.config = self.work_dir / "coord.toml"
         self.port = free_port()
         self.address = f"{HOST}:{self.port}"
         self.line = f"server.{number}={HOST}:{free_port()}:{free_port()}\n"
@@ -43,13 +43,13 @@ class Host:
             f"clientPort={self.port}\nclientPortAddress={HOST}\nadmin.enableServer=false\n"
             + "".join(host.line for host in hosts)
         )
-        log = self.home / "zookeeper.log"
+        log = self.work_dir / "zookeeper.log"
         self.process = stack.enter_context(running([*ZOOKEEPER, self.zoo_cfg], log))
 
     def start_coord(self, stack):
         """Start it from the translated configuration."""
         command = [*COORD, "serve", "--config", self.config]
-        self.process = stack.enter_context(running(command, self.home / "coord.log"))
+        self.process = stack.enter_context(running(command, self.work_dir / "coord.log"))
 
     def stop(self):
         """Stop the server as a service manager would."""
@@ -106,10 +106,14 @@ def move_patroni(directory, program):
             host.start_zookeeper(stack, hosts)
         wait_for("ZooKeeper", lambda: all(is_serving(host.address) for host in hosts))
         with database(directory, program, addresses) as db:
-            patronictl = (program.with_name("patronictl"), "-c", db.primary.home / "patroni.yml")
+            patronictl = (
+                program.with_name("patronictl"),
+                "-c",
+                db.primary.work_dir / "patroni.yml",
+            )
             holder = owners(addresses, LOCK)
             for host in hosts:
-                files = (host.zoo_cfg, "-o", host.config, "--dir", host.home / "coord")
+                files = (host.zoo_cfg, "-o", host.config, "--dir", host.work_dir / "coord")
                 _run(*COORD, "config", "from-zookeeper", *files)
             (leader,) = (host for host in hosts if host.has_mode("leader"))
             source = (leader.data, "--config", leader.config)

@@ -36,23 +36,25 @@ class Member:
     """One Patroni with its PostgreSQL."""
 
     def __init__(self, directory, name):
-        self.name, self.home = name, directory / name
+        self.name, self.work_dir = name, directory / name
         self.port, self.api = free_port(), f"{HOST}:{free_port()}"
         self.process = None
 
     @contextmanager
     def run(self, program, hosts):
         """PostgreSQL refuses to run as root, so root runs it as the user postgres."""
-        self.home.mkdir()
-        config = self.home / "patroni.yml"
+        self.work_dir.mkdir()
+        config = self.work_dir / "patroni.yml"
         config.write_text(json.dumps(self._configuration(hosts)))
         account = {}
         if os.geteuid() == 0:
-            shutil.chown(self.home, "postgres")
+            shutil.chown(self.work_dir, "postgres")
             account = {"user": "postgres", "group": "postgres", "extra_groups": []}
-        environment = {"PATH": os.defpath, "HOME": str(self.home), "LANG": "C.UTF-8"}
-        log = self.home.with_suffix(".log")
-        with running([program, config], log, cwd=self.home, env=environment, **account) as process:
+        environment = {"PATH": os.defpath, "HOME": str(self.work_dir), "LANG": "C.UTF-8"}
+        log = self.work_dir.with_suffix(".log")
+        with running(
+            [program, config], log, cwd=self.work_dir, env=environment, **account
+        ) as process:
             self.process = process
             yield
 
@@ -71,7 +73,7 @@ class Member:
             "postgresql": {
                 "listen": address,
                 "connect_address": address,
-                "data_dir": str(self.home / "data"),
+                "data_dir": str(self.work_dir / "data"),
                 "bin_dir": str(postgres_bin()),
                 "basebackup": {"checkpoint": "fast"},
                 "parameters": {"unix_socket_directories": "", "shared_buffers": "16MB"},

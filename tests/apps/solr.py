@@ -22,15 +22,15 @@ SESSION_S = 30
 _STOP_PORT_OFFSET = -1_000
 
 
-def _run(program, home, port, hosts):
-    home.mkdir()
+def _run(program, work_dir, port, hosts):
+    work_dir.mkdir()
     environment = {
         **os.environ,
         "SOLR_HOST_BIND": HOST,
         "SOLR_HOST_ADVERTISE": HOST,
-        "SOLR_HOME": str(home),
-        "SOLR_LOGS_DIR": str(home / "logs"),
-        "SOLR_PID_DIR": str(home),
+        "SOLR_HOME": str(work_dir),
+        "SOLR_LOGS_DIR": str(work_dir / "logs"),
+        "SOLR_PID_DIR": str(work_dir),
         "SOLR_HEAP": "256m",
         "GC_TUNE": "-XX:+UseSerialGC -XX:TieredStopAtLevel=1",
         "ZK_CLIENT_TIMEOUT": str(SESSION_S * 1_000),
@@ -39,7 +39,7 @@ def _run(program, home, port, hosts):
     if (java := program.parent / "java").exists():
         environment["SOLR_JAVA_HOME"] = str(java.resolve().parents[1])
     command = [program, "start", "-f", "--force", "-p", str(port), "-z", hosts]
-    return running(command, home.with_suffix(".log"), env=environment)
+    return running(command, work_dir.with_suffix(".log"), env=environment)
 
 
 def _collections(url, query):
@@ -77,8 +77,8 @@ def survive_leader_kill(directory, program):
     with coord_cluster(directory) as cluster, ExitStack() as stack:
         nodes = {}
         for port, url in zip(ports, urls, strict=True):
-            home = directory / f"solr-{port}"
-            nodes[url] = stack.enter_context(_run(program, home, port, cluster.hosts))
+            work_dir = directory / f"solr-{port}"
+            nodes[url] = stack.enter_context(_run(program, work_dir, port, cluster.hosts))
             wait_for("Solr", partial(_collections, url, "LIST"))
         _create(urls[0], "books")
         version = http(f"{urls[0]}/admin/info/system")["lucene"]["solr-spec-version"]

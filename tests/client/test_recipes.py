@@ -532,7 +532,7 @@ async def test_acquire_nowait_ends_in_an_outage(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_the_home_of_a_recipe_is_made_once(cluster: FakeCluster) -> None:
+async def test_the_path_of_a_recipe_is_made_once(cluster: FakeCluster) -> None:
     """Who may not create beside it can still use it, and nobody writes to find it there."""
     async with client_of(cluster) as client:
         for _ in range(2):

@@ -101,9 +101,9 @@ def _sets_under_large_acl(root, count):
 
 
 def _quotas(root, count):
-    home = f"/zookeeper/quota{root}"
-    stats = [f"{home}/{n}/zookeeper_stats" for n in range(count)]
-    paths = [home, *(f"{home}/{n}" for n in range(count))]
+    quota_path = f"/zookeeper/quota{root}"
+    stats = [f"{quota_path}/{n}/zookeeper_stats" for n in range(count)]
+    paths = [quota_path, *(f"{quota_path}/{n}" for n in range(count))]
     creates = [_create(path) for path in [*(f"{root}/{n}" for n in range(count)), *paths]]
     return [_multi([*creates, *(_create(path, "count=1,bytes=0") for path in stats)])]
 

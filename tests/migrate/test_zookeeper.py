@@ -36,14 +36,14 @@ DEBIAN_JARS = "/usr/share/java/zookeeper.jar:/usr/share/java/snappy-java.jar"
 class ZooKeeper:
     """A standalone server with a separate dataLogDir, which takes snapshots often."""
 
-    def __init__(self, home):
-        self.home, self.data, self.logs = home, home / "data", home / "logs"
+    def __init__(self, work_dir):
+        self.work_dir, self.data, self.logs = work_dir, work_dir / "data", work_dir / "logs"
         self.hosts = f"{HOST}:{free_port()}"
         self.process = None
 
     def start(self, compression=""):
-        self.home.mkdir(exist_ok=True)
-        (self.home / "zoo.cfg").write_text(
+        self.work_dir.mkdir(exist_ok=True)
+        (self.work_dir / "zoo.cfg").write_text(
             f"dataDir={self.data}\ndataLogDir={self.logs}\nclientPortAddress={HOST}\n"
             f"clientPort={self.hosts.partition(':')[2]}\ntickTime=2000\nadmin.enableServer=false\n"
             "extendedTypesEnabled=true\nforceSync=no\nsnapCount=300\npreAllocSize=256\n"
@@ -52,11 +52,11 @@ class ZooKeeper:
         )
         jars = os.environ.get("COORD_ZK_CLASSPATH", DEBIAN_JARS)
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-        with (self.home / "log").open("ab") as log:
-            command = [*JAVA, "-cp", jars, main, self.home / "zoo.cfg"]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.home)
+        with (self.work_dir / "log").open("ab") as log:
+            command = [*JAVA, "-cp", jars, main, self.work_dir / "zoo.cfg"]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.work_dir)
         while not is_serving(self.hosts):
-            assert self.process.poll() is None, (self.home / "log").read_text()
+            assert self.process.poll() is None, (self.work_dir / "log").read_text()
             threading.Event().wait(0.05)
 
     def kill(self):
@@ -135,7 +135,7 @@ def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compressio
         reconnected = threading.Event()
         client.add_listener(lambda state: reconnected.set() if state == "CONNECTED" else None)
         zookeeper.kill()
-        files = contents(zookeeper.home)
+        files = contents(zookeeper.work_dir)
         assert len(list(zookeeper.data.glob(f"*/snapshot.*{compression}"))) > 1
 
         done = coord(
@@ -150,7 +150,7 @@ def test_files_give_the_tree_that_zookeeper_served(zookeeper, target, compressio
         target.serve()
 
         assert json.loads(done.stdout)["source_zxid"] == last_zxid
-        assert contents(zookeeper.home) == files
+        assert contents(zookeeper.work_dir) == files
         assert reconnected.wait(30)
         assert client.client_id == session
         assert dump(client) == before

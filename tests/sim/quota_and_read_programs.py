@@ -41,9 +41,13 @@ class Limited:
         ]
 
     def _set_up(self, root: str) -> list[Intent]:
-        home = QUOTA + root
-        limits = create(f"{home}/zookeeper_limits", self._stream.choice(LIMITS))
-        return [create(home), limits, create(f"{home}/zookeeper_stats", b"count=0,bytes=0")]
+        quota_path = QUOTA + root
+        limits = create(f"{quota_path}/zookeeper_limits", self._stream.choice(LIMITS))
+        return [
+            create(quota_path),
+            limits,
+            create(f"{quota_path}/zookeeper_stats", b"count=0,bytes=0"),
+        ]
 
     def next(self) -> Intent:
         """First the quotas; then any write below them, and now and then another quota."""

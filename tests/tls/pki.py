@@ -16,16 +16,16 @@ DAY = timedelta(days=1)
 
 
 class Pki:
-    """A CA that writes certificate directories below ``home``."""
+    """A CA that writes certificate directories below ``directory``."""
 
-    def __init__(self, home):
-        self.home = home
+    def __init__(self, directory):
+        self.directory = directory
         self.now = datetime.fromtimestamp(time.time(), UTC)
         self.ca = authority.create_ca(self.now - 100 * DAY, 1_000 * DAY)
 
     def write(self, name, holder, *, age_days=0, days=30, signer=None):
         made = authority.issue((signer or self).ca, holder, self.now - age_days * DAY, days * DAY)
-        directory = self.home / name
+        directory = self.directory / name
         directory.mkdir(parents=True, exist_ok=True)
         (directory / "ca.crt").write_bytes(self.ca.certificate_pem())
         (directory / "tls.key").write_bytes(made.key_pem())

@@ -80,24 +80,24 @@ class Hierarchy:
 async def compare(pki, seed):
     """Try a client of each CA in one hierarchy; returns OpenSSL's verdicts."""
     rng = random.Random(seed)
-    world, home, clients = Hierarchy(rng), pki.server(), {}
+    world, cert_dir, clients = Hierarchy(rng), pki.server(), {}
     for number, ca in enumerate(world.cas):
-        directory = pki.home / f"client-{number}"
+        directory = pki.directory / f"client-{number}"
         made = ca.client(directory, pki, sends=world.some(world.path(ca), 0.9))
         clients[directory], world.issuer[made] = made, ca
     revoked = world.some(world.certificates, 0.2) + world.some([*clients.values()], 0.25)
     trusted = world.some(world.roots, 0.9) + world.some(world.certificates, rng.random())
-    (home / "ca.crt").write_bytes(pem(pki.ca.certificate, *dict.fromkeys(trusted)))
+    (cert_dir / "ca.crt").write_bytes(pem(pki.ca.certificate, *dict.fromkeys(trusted)))
     file = rng.choice(["ca.crl"] * 5 + ["ca.crt"])
-    with (home / file).open("ab") as stream:
+    with (cert_dir / file).open("ab") as stream:
         stream.write(pem(*world.lists(revoked)))
 
     verdicts = []
-    async with listening(ServerTls(configured(home)), "client") as port:
+    async with listening(ServerTls(configured(cert_dir)), "client") as port:
         for directory, certificate in clients.items():
             command = (
-                f"verify -crl_check_all -no-CApath -no-CAstore -CAfile {home / 'ca.crt'}"
-                f" {f'-CRLfile {home / file}' * (file == 'ca.crl')}"
+                f"verify -crl_check_all -no-CApath -no-CAstore -CAfile {cert_dir / 'ca.crt'}"
+                f" {f'-CRLfile {cert_dir / file}' * (file == 'ca.crl')}"
                 f" {rng.choice(['', '', '-partial_chain'])} -untrusted tls.crt tls.crt"
             )
             said = await asyncio.to_thread(openssl, directory, command)
@@ -135,12 +135,12 @@ async def test_random_chains_and_trust_files(tmp_path, seeds):
 )
 async def test_a_list_from_openssl_ca(pki, key, signing, form):
     """By default it has version 1 and no key identifier."""
-    (pki.home / "index").touch()
-    (pki.home / "ca.cnf").write_text(
+    (pki.directory / "index").touch()
+    (pki.directory / "ca.cnf").write_text(
         "[ca]\ndefault_ca=it\n[it]\ndatabase=index\ncertificate=ca.crt\nprivate_key=ca.key\n"
         "[v2]\nauthorityKeyIdentifier=keyid\n"
     )
-    home, eve, bob = pki.server(), pki.client("eve"), pki.client("bob")
+    cert_dir, eve, bob = pki.server(), pki.client("eve"), pki.client("bob")
     for command in (
         f"req -x509 -newkey {key} -noenc -subj /CN=ca -keyout ca.key -out ca.crt",
         *(
@@ -149,12 +149,14 @@ async def test_a_list_from_openssl_ca(pki, key, signing, form):
         ),
         f"ca -config ca.cnf {signing} -revoke eve/tls.crt",
         f"ca -config ca.cnf {signing} -gencrl -crldays 7 -out list.pem",
-        f"crl -in list.pem -outform {form} -out {home / 'ca.crl'}",
+        f"crl -in list.pem -outform {form} -out {cert_dir / 'ca.crl'}",
     ):
-        await asyncio.to_thread(openssl, pki.home, command)
-    (home / "ca.crt").write_bytes(pki.ca.certificate_pem() + (pki.home / "ca.crt").read_bytes())
+        await asyncio.to_thread(openssl, pki.directory, command)
+    (cert_dir / "ca.crt").write_bytes(
+        pki.ca.certificate_pem() + (pki.directory / "ca.crt").read_bytes()
+    )
 
-    tls = ServerTls(configured(home))
+    tls = ServerTls(configured(cert_dir))
     async with listening(tls, "client") as port:
         assert [await is_served(await connect(port, it)) for it in (eve, bob)] == [False, True]
     assert tls.status()["revocation_warnings"] == []
@@ -162,12 +164,12 @@ async def test_a_list_from_openssl_ca(pki, key, signing, form):
 
 async def test_a_sha1_list_applies_if_only_it_has_a_key_identifier(pki):
     """OpenSSL compares key identifiers only if the list and its CA both have one."""
-    (pki.home / "index").touch()
-    (pki.home / "ca.cnf").write_text(
+    (pki.directory / "index").touch()
+    (pki.directory / "ca.cnf").write_text(
         "[ca]\ndefault_ca=it\n[it]\ndatabase=index\ncertificate=ca.crt\nprivate_key=ca.key\n"
         "default_md=sha1\n[v2]\nauthorityKeyIdentifier=keyid\n"
     )
-    home, eve = pki.server(), pki.client("eve")
+    cert_dir, eve = pki.server(), pki.client("eve")
     for command in (
         "req -x509 -newkey rsa:2048 -noenc -subj /CN=ca -keyout ca.key -out ca.crt",
         (
@@ -176,14 +178,16 @@ async def test_a_sha1_list_applies_if_only_it_has_a_key_identifier(pki):
         ),
         "req -x509 -CA ca.crt -CAkey ca.key -key eve/tls.key -subj /CN=eve -out eve/tls.crt",
         "ca -config ca.cnf -revoke eve/tls.crt",
-        f"ca -config ca.cnf -gencrl -crldays 7 -crlexts v2 -out {home / 'ca.crl'}",
-        f"verify -crl_check -CAfile bare.crt -CRLfile {home / 'ca.crl'} eve/tls.crt",
+        f"ca -config ca.cnf -gencrl -crldays 7 -crlexts v2 -out {cert_dir / 'ca.crl'}",
+        f"verify -crl_check -CAfile bare.crt -CRLfile {cert_dir / 'ca.crl'} eve/tls.crt",
     ):
-        said = await asyncio.to_thread(openssl, pki.home, command)
+        said = await asyncio.to_thread(openssl, pki.directory, command)
     assert "certificate revoked" in said
-    (home / "ca.crt").write_bytes(pki.ca.certificate_pem() + (pki.home / "bare.crt").read_bytes())
+    (cert_dir / "ca.crt").write_bytes(
+        pki.ca.certificate_pem() + (pki.directory / "bare.crt").read_bytes()
+    )
 
-    tls = ServerTls(configured(home))
+    tls = ServerTls(configured(cert_dir))
     async with listening(tls, "client") as port:
         assert not await is_served(await connect(port, eve))
     assert tls.status()["failures"]["client"] == {"revoked": 1}

@@ -135,7 +135,7 @@ async def test_large_messages_and_the_subject_arrive(pki, version):
     [
         (lambda pki: pki.client(age_days=40), "rejected our certificate: expired", "expired"),
         (lambda pki: pki.client(signer=Pki(None)), "our certificate: unknown CA", "unknown_ca"),
-        (lambda pki: Pki(pki.home).client(), "signed by an unknown CA", "unknown_ca"),
+        (lambda pki: Pki(pki.directory).client(), "signed by an unknown CA", "unknown_ca"),
     ],
 )
 async def test_both_ends_name_a_bad_certificate(pki, client, said, cause):
@@ -188,11 +188,11 @@ async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch)
     """A half-finished renewal is reported; a new CA then replaces the old at both ends."""
     monkeypatch.setattr(client_tls, "CHECK_INTERVAL_S", 0)
     context, stale = tls_context(pki.client()), tls_context(pki.client("bob"))
-    other = Pki(pki.home)
+    other = Pki(pki.directory)
     async with serving(pki.server()) as served:
         opened = await served.connect(context)
         for name in ("server-1", "alice"):
-            (pki.home / name / "tls.key").write_bytes(other.ca.key_pem())
+            (pki.directory / name / "tls.key").write_bytes(other.ca.key_pem())
         await served.tls.reload()
         assert "is not the key of" in served.tls.status()["reload_error"]
         assert await served.outcome(context) == b"'CN=alice'"

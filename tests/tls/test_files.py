@@ -91,8 +91,8 @@ def test_a_bad_file_is_named(pki, name, content, said):
         (lambda pki: pki.server(age_days=-2), "is not valid until"),
         (lambda pki: pki.server(2), "URI:coord://server/1"),
         (lambda pki: pki.client(), "CN=alice.* is not a certificate for server 1"),
-        (lambda pki: pki.home, "has no tls.crt"),
-        (lambda pki: pki.home / "missing", "does not exist"),
+        (lambda pki: pki.directory, "has no tls.crt"),
+        (lambda pki: pki.directory / "missing", "does not exist"),
     ],
 )
 def test_a_server_refuses_a_certificate_that_peers_would_refuse(pki, make, said):

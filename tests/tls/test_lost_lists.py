@@ -18,23 +18,23 @@ class Server:
     """A server whose files a test changes. It always trusts its own CA."""
 
     def __init__(self, pki):
-        self.pki, self.home = pki, pki.server()
-        self.tls = ServerTls(configured(self.home))
+        self.pki, self.directory = pki, pki.server()
+        self.tls = ServerTls(configured(self.directory))
 
     async def install(self, lists, *cas):
         """Write ca.crl, or remove it if ``lists`` is None, and trust ``cas``."""
-        (self.home / "ca.crt").write_bytes(pem(self.pki.ca.certificate, *cas))
-        file = self.home / "ca.crl"
+        (self.directory / "ca.crt").write_bytes(pem(self.pki.ca.certificate, *cas))
+        file = self.directory / "ca.crl"
         file.unlink() if lists is None else file.write_bytes(lists)
         await self.tls.reload()
 
     async def admits(self, *names):
         """Which of the clients are served. A restart must not change that, or the status."""
         found = []
-        for tls in (self.tls, ServerTls(configured(self.home))):
+        for tls in (self.tls, ServerTls(configured(self.directory))):
             async with listening(tls, "client") as port:
-                homes = [self.pki.home / name for name in names]
-                served = [it.name for it in homes if await is_served(await connect(port, it))]
+                cert_dirs = [self.pki.directory / name for name in names]
+                served = [it.name for it in cert_dirs if await is_served(await connect(port, it))]
             found.append((served, {**tls.status(), "failures": None}))
         assert found[0] == found[1]
         return found[0][0]
@@ -54,7 +54,7 @@ def server(pki):
 async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
     """The certificate was let in again without a word. The remedy in the warning works."""
     eve, old, _ = pki.client("eve"), pki.client("old"), pki.client("bob")
-    other, older = Pki(pki.home / "other"), crl(pki, old)
+    other, older = Pki(pki.directory / "other"), crl(pki, old)
     await server.install(crl(pki, old, eve))
     replacement = {
         "removed": None,
@@ -66,7 +66,7 @@ async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
     assert await server.admits("eve", "old", "bob") == ["bob"]
     assert f"ca.crl lacks {1 if loss == 'older' else 2} earlier revocation" in server.warnings
 
-    await server.install((server.home / REVOKED_FILE).read_bytes(), other.ca.certificate)
+    await server.install((server.directory / REVOKED_FILE).read_bytes(), other.ca.certificate)
     assert await server.admits("eve", "old", "bob") == ["bob"]
     assert not server.warnings
 
@@ -77,9 +77,9 @@ async def test_a_ca_is_replaced_or_rekeyed(pki, server, name, has_key_ids):
     """Under the same name, the old list stopped the next start. Serial numbers start again."""
     old, new = Party("old"), Party(name)
     roots = old.certify(old), new.certify(new)
-    old.client(pki.home / "eve", pki, 5)
-    new.client(pki.home / "bob", pki, 5)
-    new.client(pki.home / "mallory", pki, 6)
+    old.client(pki.directory / "eve", pki, 5)
+    new.client(pki.directory / "bob", pki, 5)
+    new.client(pki.directory / "mallory", pki, 6)
     # Only the lists vary: OpenSSL needs identifiers in certificates to choose between two keys.
     old.has_key_ids = new.has_key_ids = has_key_ids
     await server.install(pem(old.crl(5, age_days=2)), roots[0])
@@ -100,7 +100,7 @@ async def test_a_ca_is_replaced_or_rekeyed(pki, server, name, has_key_ids):
 async def test_a_rekeyed_ca_revokes_what_its_old_key_issued(pki, server):
     """`openssl ca` does so when it keeps its database."""
     old, new = Party("ca"), Party("ca")
-    old.client(pki.home / "eve", pki, 5)
+    old.client(pki.directory / "eve", pki, 5)
     await server.install(pem(new.crl(5, age_days=0)), old.certify(old), new.certify(new))
     assert await server.admits("eve") == []
 
@@ -118,8 +118,8 @@ async def test_only_a_later_list_of_the_same_scope_lifts_a_hold(pki, server, cap
     """CAs drop expired certificates in the same way, which must not cause a lasting warning."""
     ca = Party("ca")
     root = ca.certify(ca)
-    ca.client(pki.home / "eve", pki, 5)
-    ca.client(pki.home / "bob", pki, 6)
+    ca.client(pki.directory / "eve", pki, 5)
+    ca.client(pki.directory / "bob", pki, 6)
     await server.install(pem(ca.crl(5, age_days=3)), root)
 
     released = (6, x509.CRLReason(x509.ReasonFlags.remove_from_crl))
@@ -137,7 +137,7 @@ async def test_an_indirect_list_names_another_cas_certificates(pki, server):
     """The issuer in one entry also applies to those that follow."""
     ca, publisher = Party("ca"), Party("publisher")
     for serial, name in enumerate(("bob", "eve", "mallory"), 1):
-        ca.client(pki.home / name, pki, serial)
+        ca.client(pki.directory / name, pki, serial)
     indirect = x509.IssuingDistributionPoint(None, None, False, False, None, True, False)
     issuer = x509.CertificateIssuer([x509.DirectoryName(ca.name)])
     await server.install(pem(publisher.crl(1, (2, issuer), 3, extension=indirect)), ca.certify(ca))
@@ -149,8 +149,8 @@ async def test_the_digest_depends_only_on_the_entries(pki, server):
     ca = Party("ca")
 
     def digest(*lists):
-        (server.home / "ca.crl").write_bytes(pem(*lists))
-        return ServerTls(configured(server.home)).status()["revoked_digest"]
+        (server.directory / "ca.crl").write_bytes(pem(*lists))
+        return ServerTls(configured(server.directory)).status()["revoked_digest"]
 
     assert digest(ca.crl(1, 2)) == digest(ca.crl(2, age_days=2), ca.crl(2, 1))
     assert digest(ca.crl(1, 2)) != digest(ca.crl(1, 3))
@@ -158,7 +158,7 @@ async def test_the_digest_depends_only_on_the_entries(pki, server):
 
 async def test_faults_of_the_copy_are_reported(pki, server):
     """A failed save delays no revocation and is retried. A damaged copy stops the start."""
-    copy = server.home / REVOKED_FILE
+    copy = server.directory / REVOKED_FILE
     copy.mkdir()
     await server.install(crl(pki, pki.client("eve")))
     assert server.tls.status()["revoked"] == 1
@@ -169,23 +169,23 @@ async def test_faults_of_the_copy_are_reported(pki, server):
     assert not server.warnings
     copy.write_bytes(copy.read_bytes()[:100])
     with pytest.raises(ConfigError, match=f"{REVOKED_FILE} is damaged"):
-        ServerTls(configured(server.home))
+        ServerTls(configured(server.directory))
 
 
 async def test_handshakes_do_not_check_a_lists_signature_again(pki, server, monkeypatch):
     """With 100,000 entries, each client with a reused serial number took 50 ms of the loop."""
     old, new = Party("ca"), Party("ca")
-    new.client(pki.home / "bob", pki, 5)
+    new.client(pki.directory / "bob", pki, 5)
     await server.install(pem(old.crl(5, age_days=2)), old.certify(old), new.certify(new))
     async with listening(server.tls, "client") as port:
-        assert await is_served(await connect(port, pki.home / "bob"))
+        assert await is_served(await connect(port, pki.directory / "bob"))
         monkeypatch.setattr(revocation, "has_signed", lambda *_: True)
-        assert await is_served(await connect(port, pki.home / "bob"))
+        assert await is_served(await connect(port, pki.directory / "bob"))
 
 
 async def test_a_damaged_list_at_the_start_names_the_copy(pki, server):
     """The operator can start the server with that."""
     await server.install(crl(pki, pki.client("eve")))
-    (server.home / "ca.crl").write_text("junk")
+    (server.directory / "ca.crl").write_text("junk")
     with pytest.raises(ConfigError, match=f"last good lists are in .*{REVOKED_FILE}"):
-        ServerTls(configured(server.home))
+        ServerTls(configured(server.directory))

@@ -92,7 +92,7 @@ async def test_a_client_certificate_cannot_act_as_a_peer(pki, caplog):
     context = tls_context(pki.client())
     context.check_hostname = False
     # Its own listener has a foreign certificate, so only its dialling could make a link.
-    impostor = PeerTls(peer_tls(Pki(pki.home).server(2), 2).acceptor, lambda: context)
+    impostor = PeerTls(peer_tls(Pki(pki.directory).server(2), 2).acceptor, lambda: context)
     first = peer_tls(pki.server(1), 1)
     async with pair(first, impostor) as (_, _, up):
         await until(lambda: first.acceptor.failures.counts["wrong_name"])
@@ -110,7 +110,7 @@ async def test_a_mismatch_of_tls_and_plaintext_is_named_by_both(pki):
 
 async def test_a_bad_certificate_does_not_cause_a_fallback(pki):
     """The fault would stay hidden until TLS is required, and then split the cluster."""
-    stranger = peer_tls(Pki(pki.home).server(2), 2, mode="optional")
+    stranger = peer_tls(Pki(pki.directory).server(2), 2, mode="optional")
     async with pair(peer_tls(pki.server(1), 1, mode="optional"), stranger) as (one, _, up):
         assert "unknown CA" in (await until(one.last_errors))[2]
         assert not up

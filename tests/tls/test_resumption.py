@@ -46,8 +46,8 @@ def visit(port, context, session):
 )
 async def test_an_offered_session_keeps_its_identity_until_revoked(pki, listener, auth, version):
     """A resumed TLS 1.2 connection had no identity, and was let in after a revocation."""
-    home, holder = pki.server(1), pki.server(2)
-    tls = ServerTls(configured(home, client_auth=auth))
+    cert_dir, holder = pki.server(1), pki.server(2)
+    tls = ServerTls(configured(cert_dir, client_auth=auth))
     context = tls_context(holder)
     context.maximum_version = version
     async with listening(tls, listener, Who) as port:
@@ -56,7 +56,7 @@ async def test_an_offered_session_keeps_its_identity_until_revoked(pki, listener
             subject, session = await asyncio.to_thread(visit, port, context, sessions[-1])
             assert subject == "CN=server-2"
             sessions.append(session)
-        (home / "ca.crl").write_bytes(crl(pki, holder))
+        (cert_dir / "ca.crl").write_bytes(crl(pki, holder))
         await tls.reload()
         for session in sessions:
             assert await asyncio.to_thread(visit, port, context, session) == (None, None)
@@ -74,8 +74,8 @@ async def test_a_handshake_without_a_verified_chain_is_refused(pki, monkeypatch)
 
 async def test_a_session_in_a_split_hello_is_not_resumed_across_a_reload(pki):
     """The whole ClientHello must reach the second context, which is new by then."""
-    home = pki.server()
-    tls, context = ServerTls(configured(home)), tls_context(pki.client())
+    cert_dir = pki.server()
+    tls, context = ServerTls(configured(cert_dir)), tls_context(pki.client())
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     async with listening(tls, "client", Who) as port:
         _, session = await asyncio.to_thread(visit, port, context, None)

@@ -26,15 +26,15 @@ from tests.tls.serving import HOST, Echo, connect, is_served, listening
 @pytest.mark.parametrize(("listener", "encoding"), [("client", "PEM"), ("peer", "DER")])
 async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, encoding):
     """Even while the server's own files cannot be loaded."""
-    home, stolen, good = pki.server(1), pki.server(2), pki.server(3)
-    tls = ServerTls(configured(home))
+    cert_dir, stolen, good = pki.server(1), pki.server(2), pki.server(3)
+    tls = ServerTls(configured(cert_dir))
     async with listening(tls, listener) as port:
         connections = [await connect(port, stolen), await connect(port, good)]
         for reader, writer in connections:
             writer.write(b"x")
             assert await reader.read(1) == b"x"
-        (home / "ca.crl").write_bytes(crl(pki, stolen, encoding=getattr(Encoding, encoding)))
-        (home / "tls.key").write_text("")
+        (cert_dir / "ca.crl").write_bytes(crl(pki, stolen, encoding=getattr(Encoding, encoding)))
+        (cert_dir / "tls.key").write_text("")
         await tls.reload()
         connections += [await connect(port, stolen), await connect(port, good)]
         assert [await is_served(each) for each in connections] == [False, True, False, True]
@@ -43,9 +43,9 @@ async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, e
 
 async def test_status_tells_a_revoked_client_what_happened(pki):
     """It printed the address twice, and advised starting the servers."""
-    home, eve = pki.server(), pki.client("eve")
-    (home / "ca.crl").write_bytes(crl(pki, eve))
-    async with listening(ServerTls(configured(home)), "client") as port:
+    cert_dir, eve = pki.server(), pki.client("eve")
+    (cert_dir / "ca.crl").write_bytes(crl(pki, eve))
+    async with listening(ServerTls(configured(cert_dir)), "client") as port:
         answer = await answer_of(f"{HOST}:{port}", STATUS, 60, tls=tls_context(eve))
     found = diagnose([NodeView.of(answer)])
 
@@ -57,20 +57,20 @@ async def test_status_tells_a_revoked_client_what_happened(pki):
 
 async def test_a_revoked_peer_is_dropped_and_not_dialled_again(pki):
     """Not in plaintext either. The revoked server reports it, and does not start again."""
-    homes = pki.server(1), pki.server(2)
-    one, two = (ServerTls(configured(homes[n - 1], n, mode="optional")) for n in (1, 2))
+    cert_dirs = pki.server(1), pki.server(2)
+    one, two = (ServerTls(configured(cert_dirs[n - 1], n, mode="optional")) for n in (1, 2))
     async with listening(two, "peer") as port:
         reader = asyncio.StreamReader()
         await one.peers().connect(asyncio.StreamReaderProtocol(reader), HOST, port, 2)
-        for home, tls in zip(homes, (one, two), strict=True):
-            (home / "ca.crl").write_bytes(crl(pki, homes[1]))
+        for cert_dir, tls in zip(cert_dirs, (one, two), strict=True):
+            (cert_dir / "ca.crl").write_bytes(crl(pki, cert_dirs[1]))
             await tls.reload()
         assert await reader.read() == b""
         with pytest.raises(HandshakeError, match="CN=server-2 has been revoked"):
             await one.peers().connect(Echo(), HOST, port, 2)
     assert "has been revoked" in two.status()["reload_error"]
     with pytest.raises(ConfigError, match="has been revoked"):
-        ServerTls(configured(homes[1], 2))
+        ServerTls(configured(cert_dirs[1], 2))
 
 
 def _ca(subject, key, issuer, issuer_key, now):
@@ -86,19 +86,19 @@ async def test_an_outdated_list_revokes_an_intermediate_ca(pki):
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(2)]
     names = [x509.Name.from_rfc4514_string(f"CN={name}") for name in ("root", "middle")]
     root = _ca(names[0], keys[0], names[0], keys[0], pki.now)
-    middle = Pki(pki.home)
+    middle = Pki(pki.directory)
     middle.ca = authority.Identity(_ca(names[1], keys[1], names[0], keys[0], pki.now), keys[1])
-    home, alice = pki.server(), pki.client(signer=middle)
-    with (alice / "tls.crt").open("ab") as chain, (home / "ca.crt").open("ab") as trusted:
+    cert_dir, alice = pki.server(), pki.client(signer=middle)
+    with (alice / "tls.crt").open("ab") as chain, (cert_dir / "ca.crt").open("ab") as trusted:
         chain.write(middle.ca.certificate_pem())
         trusted.write(root.public_bytes(Encoding.PEM))
     entry = x509.RevokedCertificateBuilder(7, pki.now - 3 * DAY).build()
     made = x509.CertificateRevocationListBuilder(names[0], pki.now - 2 * DAY, pki.now - DAY)
     made = made.add_revoked_certificate(entry).sign(keys[0], hashes.SHA256())
-    tls = ServerTls(configured(home))
+    tls = ServerTls(configured(cert_dir))
     async with listening(tls, "client") as port:
         assert await is_served(await connect(port, alice))
-        (home / "ca.crl").write_bytes(made.public_bytes(Encoding.PEM))
+        (cert_dir / "ca.crl").write_bytes(made.public_bytes(Encoding.PEM))
         await tls.reload()
         assert not await is_served(await connect(port, alice))
         assert await is_served(await connect(port, pki.client("bob")))
@@ -107,14 +107,14 @@ async def test_an_outdated_list_revokes_an_intermediate_ca(pki):
 async def test_a_revoked_ca_above_a_trusted_one_is_found(pki):
     """The verified chain ends at the first CA that is in ca.crt, so the rest went unchecked."""
     root, upper, lower = map(Party, ("root", "upper", "lower"))
-    home, alice = pki.server(), pki.home / "alice"
+    cert_dir, alice = pki.server(), pki.directory / "alice"
     lower.client(alice, pki)
     cas = pki.ca.certificate, root.certify(root), root.certify(upper, 7), upper.certify(lower)
-    (home / "ca.crt").write_bytes(pem(*cas))
-    tls = ServerTls(configured(home))
+    (cert_dir / "ca.crt").write_bytes(pem(*cas))
+    tls = ServerTls(configured(cert_dir))
     async with listening(tls, "client") as port:
         assert await is_served(await connect(port, alice))
-        (home / "ca.crl").write_bytes(pem(root.crl(7)))
+        (cert_dir / "ca.crl").write_bytes(pem(root.crl(7)))
         await tls.reload()
         assert not await is_served(await connect(port, alice))
 
@@ -122,7 +122,7 @@ async def test_a_revoked_ca_above_a_trusted_one_is_found(pki):
 async def test_a_faulty_file_leaves_the_previous_lists_in_force(pki, tmp_path):
     """At startup it is an error."""
     file, good = tmp_path / "lists.pem", crl(pki, pki.client())
-    other = Pki(pki.home)
+    other = Pki(pki.directory)
     file.write_bytes(b"\xef\xbb\xbf# lists\r\n" + (crl(other) + good).replace(b"\n", b"\r\n"))
     config = configured(pki.server(), crl=str(file))
     tls = ServerTls(config)

@@ -143,8 +143,8 @@ class ZooKeeperEnsemble:
     def start(self, *nodes: int) -> None:
         """Start these and wait until they serve."""
         for node in nodes:
-            home = self._directory / str(node)
-            with (home / "zookeeper.log").open("ab") as log:
+            root = self._directory / str(node)
+            with (root / "zookeeper.log").open("ab") as log:
                 self._processes[node] = subprocess.Popen(
                     [
                         "java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
@@ -152,8 +152,8 @@ class ZooKeeperEnsemble:
                         "-Dreadonlymode.enabled=true",
                         "-Dzookeeper.DigestAuthenticationProvider.superDigest="
                         + digest_id("super", SUPER_PASSWORD),
-                        "-cp", f"{home}:/usr/share/java/zookeeper.jar",
-                        "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(home / "zoo.cfg"),
+                        "-cp", f"{root}:/usr/share/java/zookeeper.jar",
+                        "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(root / "zoo.cfg"),
                     ],
                     stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                 )  # fmt: skip
@@ -179,14 +179,14 @@ class ZooKeeperEnsemble:
         return node in self._processes
 
     def _configure(self, node: int) -> None:
-        home = self._directory / str(node)
-        data = home / "data"
+        root = self._directory / str(node)
+        data = root / "data"
         data.mkdir(parents=True)
         (data / "myid").write_text(str(node), encoding="ascii")
-        (home / "log4j.properties").write_text(_LOG4J, encoding="ascii")
+        (root / "log4j.properties").write_text(_LOG4J, encoding="ascii")
         members = "".join(
             f"server.{other}={HOST}:{peer}:{election};{HOST}:{client}\n"
             for other, (client, peer, election) in self._ports.items()
         )
         settings = _ZOO_CFG.format(data=data, session_ms_min=SESSION_MS_MIN)
-        (home / "zoo.cfg").write_text(settings + members, encoding="ascii")
+        (root / "zoo.cfg").write_text(settings + members, encoding="ascii")

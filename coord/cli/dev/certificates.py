@@ -13,11 +13,11 @@ def create(layout: Layout) -> None:
     from coord.cli.security.authority import CertificateDirectory
     from coord.tls.authority import Holder
 
-    home = CertificateDirectory(layout.certificates_of(CLIENT).parent)
-    home.open_ca(create=True)
-    home.ensure(Holder.client(CLIENT))
+    certificates = CertificateDirectory(layout.certificates_of(CLIENT).parent)
+    certificates.open_ca(create=True)
+    certificates.ensure(Holder.client(CLIENT))
     for node in layout.nodes:
-        home.ensure(Holder.server([node.id], []))
+        certificates.ensure(Holder.server([node.id], []))
 
 
 def client_context(layout: Layout) -> ssl.SSLContext | None:

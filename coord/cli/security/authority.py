@@ -77,9 +77,9 @@ class CertificateDirectory:
 
     def ensure(self, holder: Holder) -> Outcome:
         """Issue a certificate unless the holder has a good one."""
-        home, holder = self._path / holder.name, self._with_known_hosts(holder)
+        cert_dir, holder = self._path / holder.name, self._with_known_hosts(holder)
         try:
-            found = _load(home / CERT_FILE, home / KEY_FILE).certificate
+            found = _load(cert_dir / CERT_FILE, cert_dir / KEY_FILE).certificate
         except ConfigError:
             return self.issue(holder)
         is_revoked = revocation.serial_of(found) in revocation.serials_in(self._lists)
@@ -89,15 +89,15 @@ class CertificateDirectory:
         is_fresh = start <= self._now < end - (end - start) / 3
         if not is_fresh or {*certificates.alternative_names(found)} != {*holder.alternative_names}:
             return self.issue(holder)
-        if not (home / CA_FILE).exists() or read_file(home / CA_FILE) != self._trusted:
-            _write(home, {CA_FILE: self._trusted})
+        if not (cert_dir / CA_FILE).exists() or read_file(cert_dir / CA_FILE) != self._trusted:
+            _write(cert_dir, {CA_FILE: self._trusted})
         if holder.alternative_names:
-            _write(home, self._list_file())
-        return Outcome.of(home, found, "kept")
+            _write(cert_dir, self._list_file())
+        return Outcome.of(cert_dir, found, "kept")
 
     def issue(self, holder: Holder) -> Outcome:
         """Write a new key and certificate."""
-        home, holder = self._path / holder.name, self._with_known_hosts(holder)
+        cert_dir, holder = self._path / holder.name, self._with_known_hosts(holder)
         made = authority.issue(self._ca, holder, self._now, self._lifetime)
         files = {CA_FILE: self._trusted}
         if holder.alternative_names:
@@ -109,12 +109,12 @@ class CertificateDirectory:
             files["tls.p12.password"] = password + b"\n"
         # The certificate comes last: after an interruption, `ensure` sees that the key differs.
         files = {KEY_FILE: made.key_pem(), **files, CERT_FILE: made.certificate_pem()}
-        result = "renewed" if os.path.lexists(home / CERT_FILE) else "created"
-        if previous := _certificate_in(home / CERT_FILE):
+        result = "renewed" if os.path.lexists(cert_dir / CERT_FILE) else "created"
+        if previous := _certificate_in(cert_dir / CERT_FILE):
             name = f"{holder.name}.{previous.serial_number:x}.crt"
             _write(self._path / REPLACED_DIRECTORY, {name: previous.public_bytes(Encoding.PEM)})
-        _write(home, files)
-        return Outcome.of(home, made.certificate, result)
+        _write(cert_dir, files)
+        return Outcome.of(cert_dir, made.certificate, result)
 
     def files_of(self, holder: Holder, *, only_replaced: bool) -> list[Path]:
         """The certificates that this CA has issued to a holder, at least one."""

@@ -83,8 +83,8 @@ def _options(function: Callable[..., list[Outcome]]) -> Callable[..., None]:
     @functools.wraps(function)
     def wrapper(*, directory: Path, days: int, as_json: bool, **holders: Any) -> None:
         click.get_current_context().find_root().meta["coord.json"] = as_json
-        home = CertificateDirectory(directory, timedelta(days=days))
-        _show(function(home, holders["servers"] + holders["clients"]), as_json=as_json)
+        certificates = CertificateDirectory(directory, timedelta(days=days))
+        _show(function(certificates, holders["servers"] + holders["clients"]), as_json=as_json)
 
     return wrapper
 
@@ -111,7 +111,7 @@ def certs_group() -> None:
 
 @certs_group.command("init")
 @_options
-def init_command(home: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
+def init_command(certificates: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
     r"""Create a CA, and certificates for servers and clients.
 
     Safe to repeat: it keeps an existing CA, and replaces a certificate only if it is unusable, has
@@ -121,12 +121,12 @@ def init_command(home: CertificateDirectory, holders: list[Holder]) -> list[Outc
     Example:
       coord certs init --server 1=a.example --server 2=b.example --server 3=c.example --client admin
     """
-    return [home.open_ca(create=True), *map(home.ensure, holders)]
+    return [certificates.open_ca(create=True), *map(certificates.ensure, holders)]
 
 
 @certs_group.command("issue")
 @_options
-def issue_command(home: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
+def issue_command(certificates: CertificateDirectory, holders: list[Holder]) -> list[Outcome]:
     r"""Issue or renew certificates with an existing CA.
 
     Always makes a new key. A server given without hosts keeps those of its present certificate.
@@ -140,8 +140,8 @@ def issue_command(home: CertificateDirectory, holders: list[Holder]) -> list[Out
     """
     if not holders:
         raise click.UsageError("give at least one --server or --client")
-    home.open_ca(create=False)
-    return list(map(home.issue, holders))
+    certificates.open_ca(create=False)
+    return list(map(certificates.issue, holders))
 
 
 @certs_group.command("revoke")
@@ -193,11 +193,11 @@ def revoke_command(
     named = holders["servers"] + holders["clients"]
     if not (named or files):
         raise click.UsageError("give at least one --server, --client or --cert")
-    home = CertificateDirectory(directory)
-    home.open_ca(create=False)
-    found = [file for each in named for file in home.files_of(each, only_replaced=replaced)]
+    certificates = CertificateDirectory(directory)
+    certificates.open_ca(create=False)
+    found = [file for each in named for file in certificates.files_of(each, only_replaced=replaced)]
     is_first = not (directory / CRL_FILE).exists()
-    _show(home.revoke([*found, *files]), as_json=as_json)
+    _show(certificates.revoke([*found, *files]), as_json=as_json)
     if is_first and not as_json:
         click.echo("This started a new list, without any earlier revocations.", err=True)
     if not as_json:

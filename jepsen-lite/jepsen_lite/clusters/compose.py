@@ -23,13 +23,13 @@ CLIENT_PORT: Final = 2_181
 class ComposeNode:
     """One service."""
 
-    def __init__(self, engine: Engine, number: int, home: Path) -> None:
+    def __init__(self, engine: Engine, number: int, work_dir: Path) -> None:
         self.id = number
         self.name = f"n{number}"
         self.service = f"node{number}"
         self.address = self.direct = ""
-        self.directory = home
-        self.container = Container(engine, self.service, home / "containers.log")
+        self.directory = work_dir
+        self.container = Container(engine, self.service, work_dir / "containers.log")
         self.process: ServerProcess = self.container
 
     async def start(self) -> None:
@@ -42,11 +42,11 @@ class ComposeCluster(CoordCluster):
     name = "compose"
     abilities = frozenset({Ability.PROCESSES, Ability.ADMIN, Ability.NETWORKS})
 
-    def __init__(self, home: Path, file: Path, count: int, *, first_port: int) -> None:
+    def __init__(self, work_dir: Path, file: Path, count: int, *, first_port: int) -> None:
         if not file.exists():
             raise ClusterError(f"{file} does not exist; set --compose-file")
         self.network = NetworkState()
-        self._home = home
+        self._work_dir = work_dir
         self._engine = Engine(file.resolve())
         self._engine.environment["COORD_SUPER_DIGEST"] = watching.SUPER_DIGEST
         self._ports = ports.free_ports(first_port)
@@ -54,7 +54,7 @@ class ComposeCluster(CoordCluster):
             for purpose in ("PORT", "HTTP"):
                 self._engine.environment[f"COORD_{purpose}_{number}"] = str(next(self._ports))
         self.nodes = self.containers = tuple(
-            ComposeNode(self._engine, number, home) for number in range(1, count + 1)
+            ComposeNode(self._engine, number, work_dir) for number in range(1, count + 1)
         )
 
     async def start(self) -> None:
@@ -81,7 +81,7 @@ class ComposeCluster(CoordCluster):
     def _down(self) -> None:
         with contextlib.suppress(ClusterError, OSError):
             said = self._engine.compose("logs", "--no-color")
-            (self._home / "containers.log").write_text(said, "utf-8")
+            (self._work_dir / "containers.log").write_text(said, "utf-8")
         with contextlib.suppress(ClusterError):
             self._engine.leave()
 

@@ -43,15 +43,15 @@ class Counts(NamedTuple):
 
 
 class Disk:
-    """The shim around one data directory; ``home`` holds what it needs and survives the data."""
+    """The shim around one data directory; ``work_dir`` holds its files and survives the data."""
 
-    def __init__(self, library: Path, data: Path, home: Path) -> None:
+    def __init__(self, library: Path, data: Path, work_dir: Path) -> None:
         self._data = data
-        self._undo = home / "undo"
-        self._boot_id = home / "boot-id"
+        self._undo = work_dir / "undo"
+        self._boot_id = work_dir / "boot-id"
         self._undo.mkdir(parents=True)
         self._new_boot()
-        control = home / "disk-control"
+        control = work_dir / "disk-control"
         control.write_bytes(bytes(_CONTROL.size))
         with control.open("r+b") as file:
             self._control = mmap.mmap(file.fileno(), _CONTROL.size)

@@ -23,10 +23,10 @@ class EtcdCluster(PeerCluster):
     name = "etcd"
     clients = ("etcd",)
 
-    def __init__(self, home: Path, count: int, *, seed: int, first_port: int) -> None:
+    def __init__(self, work_dir: Path, count: int, *, seed: int, first_port: int) -> None:
         if shutil.which("etcd") is None:
             raise ClusterError("apt-get install etcd-server")
-        super().__init__(home, count, seed=seed, first_port=first_port)
+        super().__init__(work_dir, count, seed=seed, first_port=first_port)
         self._real = {node.id: next(self.ports) for node in self.servers}
         self._shown = {
             node.id: self.proxy(None, node.name, (ports.HOST, self._real[node.id]))

@@ -44,13 +44,13 @@ class LocalNode:
     """One node: its addresses, its directory, its process."""
 
     def __init__(
-        self, number: int, home: Path, peer: tuple[str, int], client: tuple[str, int]
+        self, number: int, work_dir: Path, peer: tuple[str, int], client: tuple[str, int]
     ) -> None:
         """``peer``, ``client``: where it is reached, by other nodes and by clients or a proxy."""
         self.id = number
         self.name = f"n{number}"
-        self.home = home
-        self.directory = home / "data"
+        self.work_dir = work_dir
+        self.directory = work_dir / "data"
         self.peer = peer
         self.client = client
         self.direct = self.listens = "{}:{}".format(*client)
@@ -61,7 +61,7 @@ class LocalNode:
         self.descriptors: tuple[int, ...] = ()
         self.command: list[str] = []
         self.disk: disk.Disk | None = None
-        self.process = ServerProcess(home / "server.log")
+        self.process = ServerProcess(work_dir / "server.log")
 
     async def start(self) -> None:
         """Start its process, without waiting until it serves."""
@@ -88,7 +88,7 @@ class LocalNode:
 
 
 class LocalCluster(CoordCluster):
-    """``count`` voters and ``observers`` further nodes under ``home``.
+    """``count`` voters and ``observers`` further nodes under ``work_dir``.
 
     ``planted``: a bug of ``tests.mutants`` to start them with.
     ``with_disks``: their disks can be made bad, which costs them a little even while they are well.
@@ -111,7 +111,7 @@ class LocalCluster(CoordCluster):
 
     def __init__(
         self,
-        home: Path,
+        work_dir: Path,
         count: int,
         *,
         observers: int = 0,
@@ -125,7 +125,7 @@ class LocalCluster(CoordCluster):
         self._dice = random.Random(f"{seed}/weather")
         self._ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
-        self.home = home
+        self.work_dir = work_dir
         self._with_disks = with_disks
         self.abilities = self.can | ({Ability.DISK} if with_disks else set())
         self._planted = planted
@@ -141,7 +141,7 @@ class LocalCluster(CoordCluster):
     def make_node(self, number: int) -> LocalNode:
         """A node and its addresses."""
         peer, client = ((ports.HOST, next(self._ports)) for _ in range(2))
-        return LocalNode(number, self.home / f"n{number}", peer, client)
+        return LocalNode(number, self.work_dir / f"n{number}", peer, client)
 
     def connect(self, node: LocalNode) -> Mapping[int, str]:
         """Say where clients reach a node; where it is to dial others, if not where they are."""
@@ -185,9 +185,9 @@ class LocalCluster(CoordCluster):
         for proxy, port in self._proxies:
             await proxy.start(ports.HOST, port)
         if self._with_disks:
-            library = disk.build(self.home)
+            library = disk.build(self.work_dir)
             for node in self.local_nodes:
-                node.disk = disk.Disk(library, node.directory, node.home)
+                node.disk = disk.Disk(library, node.directory, node.work_dir)
                 node.environment |= node.disk.environment
         self._life = os.pipe()
         # The path of a socket has 107 bytes at most, which a directory of results may exceed.
@@ -197,7 +197,7 @@ class LocalCluster(CoordCluster):
             node.environment["JEPSEN_LITE_CLOCK"] = str(node.clock_socket)
             node.environment["COORD_PARENT_FD"] = str(self._life[0])
             node.descriptors = self._life[:1]
-            node.home.mkdir(parents=True, exist_ok=True)
+            node.work_dir.mkdir(parents=True, exist_ok=True)
             await node.start()
         self.is_starting = True
         await self.wait_healthy(READY_WITHIN_S)

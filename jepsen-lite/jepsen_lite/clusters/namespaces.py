@@ -157,5 +157,5 @@ def _remove(network: int) -> None:
 
 def _present(network: int) -> list[str]:
     """Namespaces of a network that exist, whichever run made them."""
-    home = Path("/run/netns")
-    return sorted(path.name for path in home.glob(f"{_PREFIX}-{network}-n*"))
+    netns_dir = Path("/run/netns")
+    return sorted(path.name for path in netns_dir.glob(f"{_PREFIX}-{network}-n*"))

@@ -23,16 +23,18 @@ class NetnsCluster(LocalCluster):
     name = "netns"
     can = LocalCluster.can - {Ability.FRAMES, Ability.SLOWNESS} | {Ability.PACKETS}
 
-    def __init__(self, home: Path, count: int, *, observers: int = 0, **more: Any) -> None:
+    def __init__(self, work_dir: Path, count: int, *, observers: int = 0, **more: Any) -> None:
         namespaces.check_able()
         self._spaces = Namespaces(count + observers)
-        super().__init__(home, count, observers=observers, **more)
+        super().__init__(work_dir, count, observers=observers, **more)
         self._filter = PacketFilter(self._spaces, PEER_PORT, CLIENT_PORT)
         self.network = self._filter
 
     def make_node(self, number: int) -> LocalNode:
         seen, behind = self._spaces.seen(number), self._spaces.behind(number)
-        node = LocalNode(number, self.home / f"n{number}", (seen, PEER_PORT), (seen, CLIENT_PORT))
+        node = LocalNode(
+            number, self.work_dir / f"n{number}", (seen, PEER_PORT), (seen, CLIENT_PORT)
+        )
         node.listens = f"0.0.0.0:{CLIENT_PORT}"
         node.direct = f"{behind}:{CLIENT_PORT}"
         return node

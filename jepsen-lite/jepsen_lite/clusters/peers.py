@@ -22,15 +22,15 @@ POLL_S: Final = 0.2
 class PeerNode:
     """One server."""
 
-    def __init__(self, number: int, home: Path, client_port: int) -> None:
+    def __init__(self, number: int, work_dir: Path, client_port: int) -> None:
         self.id = number
         self.name = f"n{number}"
-        self.directory = home
+        self.directory = work_dir
         self.client = (ports.HOST, client_port)
         self.direct = f"{ports.HOST}:{client_port}"
         self.address = ""
         self.command: list[str] = []
-        self.process = ServerProcess(home / "server.log")
+        self.process = ServerProcess(work_dir / "server.log")
 
     async def start(self) -> None:
         self.process.start(self.command)
@@ -41,21 +41,21 @@ class PeerCluster(Cluster):
 
     abilities = frozenset({Ability.PROCESSES, Ability.PATHS, Ability.SLOWNESS})
 
-    def __init__(self, home: Path, count: int, *, seed: int, first_port: int) -> None:
+    def __init__(self, work_dir: Path, count: int, *, seed: int, first_port: int) -> None:
         self.network = NetworkState()
         self._dice = random.Random(f"{seed}/weather")
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.servers = tuple(
-            self.make_node(number, home / f"n{number}") for number in range(1, count + 1)
+            self.make_node(number, work_dir / f"n{number}") for number in range(1, count + 1)
         )
         self.nodes = self.servers
         for node in self.servers:
             node.address = f"{ports.HOST}:{self.proxy(CLIENTS, node.name, node.client)}"
 
-    def make_node(self, number: int, home: Path) -> PeerNode:
+    def make_node(self, number: int, work_dir: Path) -> PeerNode:
         """A server and its port."""
-        return PeerNode(number, home, next(self.ports))
+        return PeerNode(number, work_dir, next(self.ports))
 
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
         """The port of a proxy; ``source`` None: whichever of our servers dials."""

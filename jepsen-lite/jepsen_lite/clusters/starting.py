@@ -41,7 +41,7 @@ def _require_server_bug(name: str) -> None:
         )
 
 
-def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset()) -> Cluster:
+def make(settings: Settings, work_dir: Path, needed: frozenset[Ability] = frozenset()) -> Cluster:
     """``needed``: what faults will want to do; some of it has a price and is left out otherwise.
     Raises ClusterError if there is no such cluster here."""
     count, seed, first_port = settings.nodes, settings.seed, settings.first_port
@@ -59,7 +59,7 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
                 " pip install '.[server]'"
             )
         return kind(
-            home.resolve(),
+            work_dir.resolve(),
             count,
             observers=settings.observers,
             seed=seed,
@@ -71,13 +71,13 @@ def make(settings: Settings, home: Path, needed: frozenset[Ability] = frozenset(
     if settings.cluster == "zookeeper":
         with_clocks = Ability.CLOCK in needed
         return ZooKeeperCluster(
-            home.resolve(), count, seed=seed, first_port=first_port, with_clocks=with_clocks
+            work_dir.resolve(), count, seed=seed, first_port=first_port, with_clocks=with_clocks
         )
     if settings.cluster == "etcd":
-        return EtcdCluster(home.resolve(), count, seed=seed, first_port=first_port)
+        return EtcdCluster(work_dir.resolve(), count, seed=seed, first_port=first_port)
     if settings.cluster == "compose":
         file = Path(settings.compose_file)
-        return ComposeCluster(home.resolve(), file, count, first_port=first_port)
+        return ComposeCluster(work_dir.resolve(), file, count, first_port=first_port)
     if settings.cluster == "remote":
-        return RemoteCluster(settings.hosts, home.name, settings.tls_paths)
+        return RemoteCluster(settings.hosts, work_dir.name, settings.tls_paths)
     raise ClusterError(f"unknown cluster {settings.cluster!r}; choose from {', '.join(CLUSTERS)}")

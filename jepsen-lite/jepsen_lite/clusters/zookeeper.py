@@ -72,7 +72,7 @@ class ZooKeeperCluster(PeerCluster):
     clients = ("kazoo",)
 
     def __init__(
-        self, home: Path, count: int, *, seed: int, first_port: int, with_clocks: bool = False
+        self, work_dir: Path, count: int, *, seed: int, first_port: int, with_clocks: bool = False
     ) -> None:
         """``with_clocks``: their clocks can be moved, which makes every look at them slower."""
         if not JAR.exists() or shutil.which("java") is None:
@@ -80,7 +80,7 @@ class ZooKeeperCluster(PeerCluster):
         self._faketime = preloaded_clock.library() if with_clocks else None
         if self._faketime is not None:
             self.abilities |= {Ability.CLOCK}
-        super().__init__(home, count, seed=seed, first_port=first_port)
+        super().__init__(work_dir, count, seed=seed, first_port=first_port)
         self._real = {
             (node.id, purpose): next(self.ports)
             for node in self.servers
@@ -96,10 +96,10 @@ class ZooKeeperCluster(PeerCluster):
             if node is not other
         }
 
-    def make_node(self, number: int, home: Path) -> ZooKeeperNode:
-        node = ZooKeeperNode(number, home, next(self.ports))
+    def make_node(self, number: int, work_dir: Path) -> ZooKeeperNode:
+        node = ZooKeeperNode(number, work_dir, next(self.ports))
         if self._faketime is not None:
-            node.preloaded = PreloadedClock(self._faketime, home / "clock")
+            node.preloaded = PreloadedClock(self._faketime, work_dir / "clock")
         return node
 
     def configure(self, node: PeerNode) -> None:

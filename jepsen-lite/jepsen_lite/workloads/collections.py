@@ -29,15 +29,15 @@ class _Below(Workload):
         super().__init__(dice, nodes=nodes, workers=workers)
         self.keys = Keys(self.active, self.uses)
         self.values = itertools.count(1)
-        self.home = f"{ROOT}/{self.name}"
+        self.base_path = f"{ROOT}/{self.name}"
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(self.home)
+        await store.ensure(self.base_path)
 
     def path(self, key: int) -> str:
         """The node of a key."""
-        return f"{self.home}/{key}"
+        return f"{self.base_path}/{key}"
 
     async def key_for(self, worker: Worker, data: bytes = b"") -> int:
         """A key whose node is there. Raises StoreError."""

@@ -63,12 +63,12 @@ class Guarded(Workload):
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
-        self._home = f"{ROOT}/{self.name}"
+        self._base_path = f"{ROOT}/{self.name}"
         self._resources = [Resource() for _ in range(self.locks)]
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(self._home)
+        await store.ensure(self._base_path)
 
     async def step(self, worker: Worker) -> None:
         lock = worker.dice.randrange(self.locks)
@@ -112,7 +112,7 @@ class Guarded(Workload):
             await worker.perform("total", lock, None, partial(_total, resource))
 
     async def _acquire(self, store: NativeStore, lock: int, held: list[Hold]) -> Answer:
-        hold = await ask(Lock(store.client, f"{self._home}/{lock}").acquire(WAIT_S))
+        hold = await ask(Lock(store.client, f"{self._base_path}/{lock}").acquire(WAIT_S))
         held.append(hold)
         return Answer(hold.token, hold.token)
 

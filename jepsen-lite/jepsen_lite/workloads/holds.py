@@ -27,14 +27,14 @@ class _Holds(Workload):
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
-        self._home = f"{ROOT}/{self.name}"
+        self._base_path = f"{ROOT}/{self.name}"
 
     def meta(self) -> dict[str, Json]:
         # The resource lives in the service: a guard holds only for the grant of the moment.
         return {"guard": "current"}
 
     async def prepare(self, store: Store) -> None:
-        for path in (ROOT, RESOURCES, self._home):
+        for path in (ROOT, RESOURCES, self._base_path):
             await store.ensure(path)
         for lock in range(self.locks):
             await store.ensure(f"{RESOURCES}/{lock}")
@@ -61,7 +61,7 @@ class _Holds(Workload):
         worker.memory[str(lock)] = (hold.guard(), hold.token)
 
     async def _acquire(self, worker: Worker, lock: int, held: list[Hold]) -> Answer:
-        recipe = self.recipe(worker, f"{self._home}/{lock}")
+        recipe = self.recipe(worker, f"{self._base_path}/{lock}")
         hold = await ask(recipe.acquire(WAIT_S))
         held.append(hold)
         return Answer(hold.token, hold.token)

@@ -30,7 +30,9 @@ class _Member:
         self.name = name
         self._workload, self._worker, self._store = workload, worker, store
         self._waiting_since_ns = dict.fromkeys(PARTITIONS, now_ns())
-        self.partitioner = Partitioner(client_of(store), f"{workload.home}/all", PARTITIONS, name)
+        self.partitioner = Partitioner(
+            client_of(store), f"{workload.base_path}/all", PARTITIONS, name
+        )
         self.task = asyncio.create_task(self.partitioner.run(self._work))
 
     async def stop(self) -> None:
@@ -59,7 +61,7 @@ class _Member:
             self._waiting_since_ns[key] = now_ns()
 
     async def _has_session(self, session: int | None) -> Answer:
-        await self._store.set(self._workload.home, b"")
+        await self._store.set(self._workload.base_path, b"")
         return Answer(self._store.session_id == session)
 
 

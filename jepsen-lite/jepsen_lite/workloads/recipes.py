@@ -27,22 +27,22 @@ RELEASE_MARGIN_S: Final = 0.1
 
 
 class RecipeWorkload(Workload):
-    """Keeps its znodes below ``home``. Guarded writes go to ``home`` itself."""
+    """Keeps its znodes below ``base_path``. Guarded writes go to ``base_path`` itself."""
 
     clients = ("native",)
 
     @property
-    def home(self) -> str:
+    def base_path(self) -> str:
         return f"{ROOT}/{self.name}"
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(self.home)
+        await store.ensure(self.base_path)
 
     async def guarded_write(self, store: Store, hold: Hold) -> Answer:
         """Write with the hold's guard. The result is whether the cluster accepted it."""
         try:
-            await client_of(store).transaction().add(hold.guard()).set(self.home, b"").commit()
+            await client_of(store).transaction().add(hold.guard()).set(self.base_path, b"").commit()
         except TransactionError:
             return Answer(False)
         except CoordError as error:

@@ -12,7 +12,7 @@ from jepsen_lite.recorder import Answer
 from jepsen_lite.workloads.keys import Keys
 from jepsen_lite.workloads.workload import ROOT, Worker, Workload
 
-HOME: Final = f"{ROOT}/registers"
+BASE_PATH: Final = f"{ROOT}/registers"
 OPERATIONS_PER_KEY: Final = 200
 """A search over one key's history stays cheap; then the next key takes its place."""
 SMALL_VALUES: Final = 5
@@ -32,11 +32,11 @@ class _Keys(Workload):
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(HOME)
+        await store.ensure(BASE_PATH)
 
 
 def _path(key: int) -> str:
-    return f"{HOME}/{key}"
+    return f"{BASE_PATH}/{key}"
 
 
 async def _put(store: Store, key: int, data: bytes) -> Answer:

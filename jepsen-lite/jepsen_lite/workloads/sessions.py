@@ -14,7 +14,7 @@ from jepsen_lite.history import Json, Op, Outcome
 from jepsen_lite.recorder import Answer, now_ns
 from jepsen_lite.workloads.workload import ROOT, Worker, Workload
 
-HOME: Final = f"{ROOT}/ephemerals"
+BASE_PATH: Final = f"{ROOT}/ephemerals"
 LONG_LIVED: Final = 0.3
 LONG_LIFE: Final = 3.0
 SHORT_LIFE: Final = 0.5
@@ -43,7 +43,7 @@ class Sessions(Workload):
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(HOME)
+        await store.ensure(BASE_PATH)
 
     async def step(self, worker: Worker) -> None:
         begun_ns = now_ns()
@@ -53,7 +53,7 @@ class Sessions(Workload):
         self._note_open(worker, store, session, begun_ns)
         told: list[ConnectionState] = []
         store.client.on_state(told.append)
-        path = f"{HOME}/{next(self._numbers)}"
+        path = f"{BASE_PATH}/{next(self._numbers)}"
         try:
             await self._live(worker, store, path, begun_ns)
             if ConnectionState.EXPIRED in told or store.session_id not in {0, session}:
@@ -114,7 +114,7 @@ class Sessions(Workload):
 
     @staticmethod
     async def _contact(store: Store) -> Answer:
-        return Answer(None, (await store.get(HOME)).revision)
+        return Answer(None, (await store.get(BASE_PATH)).revision)
 
     @staticmethod
     async def _close(store: NativeStore) -> Answer:

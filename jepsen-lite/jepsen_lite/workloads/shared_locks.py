@@ -102,7 +102,7 @@ class Semaphores(_SharedLocks):
 
     def lock(self, store: Store, key: str, mode: str | None) -> BaseLock[Hold]:
         del mode
-        return Semaphore(client_of(store), f"{self.home}/{key}", PERMITS)
+        return Semaphore(client_of(store), f"{self.base_path}/{key}", PERMITS)
 
 
 class ReadWriteLocks(_SharedLocks):
@@ -113,5 +113,5 @@ class ReadWriteLocks(_SharedLocks):
     capacity: ClassVar[dict[str | None, int]] = {"read": 2, "write": 1}
 
     def lock(self, store: Store, key: str, mode: str | None) -> BaseLock[Hold]:
-        lock = ReadWriteLock(client_of(store), f"{self.home}/{key}")
+        lock = ReadWriteLock(client_of(store), f"{self.base_path}/{key}")
         return lock.read if mode == "read" else lock.write

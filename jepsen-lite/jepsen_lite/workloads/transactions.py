@@ -26,15 +26,15 @@ class _Optimistic(Workload):
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
-        self.home = f"{ROOT}/{self.name}"
+        self.base_path = f"{ROOT}/{self.name}"
 
     def path(self, key: int) -> str:
         """The node of a key."""
-        return f"{self.home}/{key}"
+        return f"{self.base_path}/{key}"
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(self.home)
+        await store.ensure(self.base_path)
 
     @staticmethod
     async def retried(attempt: Callable[[], Awaitable[Answer]]) -> Answer:

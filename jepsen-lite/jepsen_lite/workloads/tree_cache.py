@@ -24,19 +24,21 @@ from jepsen_lite.recorder import Answer, now_ns
 from jepsen_lite.workloads.recipes import RecipeWorkload, client_of
 from jepsen_lite.workloads.workload import ROOT, Worker
 
-HOME: Final = f"{ROOT}/tree-cache"
+BASE_PATH: Final = f"{ROOT}/tree-cache"
 PATHS: Final = tuple(
     "/" + "/".join(names) for depth in (1, 2, 3) for names in itertools.product("ab", repeat=depth)
 )
-"""Relative to ``HOME``. Parents come before their children."""
+"""Relative to ``BASE_PATH``. Parents come before their children."""
 SYNCS: Final = 0.1
 RESTARTS: Final = 0.005
 """The shares of a reader's steps that wait for the cache, and that replace it with a new one."""
 
 
 def _state(nodes: Mapping[str, CachedNode]) -> Json:
-    root = nodes.get(HOME)
-    tree = {p.removeprefix(HOME): node.data.decode() for p, node in nodes.items() if p != HOME}
+    root = nodes.get(BASE_PATH)
+    tree = {
+        p.removeprefix(BASE_PATH): node.data.decode() for p, node in nodes.items() if p != BASE_PATH
+    }
     return {"version": -1 if root is None else root.version, "tree": tree}
 
 
@@ -45,7 +47,7 @@ class _Reader:
 
     def __init__(self, worker: Worker, name: str) -> None:
         self.name = name
-        self.cache = TreeCache(client_of(worker.store), HOME)
+        self.cache = TreeCache(client_of(worker.store), BASE_PATH)
         self.copy: dict[str, CachedNode] = {}
         self._recorder = worker.recorder
         self.cache.on_change(self._updated)
@@ -100,17 +102,17 @@ class TreeCaches(RecipeWorkload):
             await asyncio.sleep(0)  # A local read does not yield to the event loop.
 
     async def _write(self, worker: Worker) -> None:
-        root = await worker.store.get(HOME)
+        root = await worker.store.get(BASE_PATH)
         old: dict[str, str] = json.loads(root.data or b"{}")
         new = self._changed(old, worker.dice)
         txn = client_of(worker.store).transaction()
-        txn.set(HOME, json.dumps(new).encode(), version=root.version)
+        txn.set(BASE_PATH, json.dumps(new).encode(), version=root.version)
         for path in reversed(PATHS):
             if path in old and path not in new:
-                txn.delete(HOME + path)
+                txn.delete(BASE_PATH + path)
         for path in PATHS:
             if path in new and new[path] != old.get(path):
-                (txn.set if path in old else txn.create)(HOME + path, new[path].encode())
+                (txn.set if path in old else txn.create)(BASE_PATH + path, new[path].encode())
 
         async def commit() -> Answer:
             try:
@@ -146,6 +148,6 @@ class TreeCaches(RecipeWorkload):
             await reader.cache.close()
 
     async def _caught_up(self, store: Store, reader: _Reader) -> Answer:
-        version = (await store.get(HOME)).version
+        version = (await store.get(BASE_PATH)).version
         await self.settle(store, lambda: _state(reader.copy)["version"] >= version)
         return Answer(_state(reader.copy))

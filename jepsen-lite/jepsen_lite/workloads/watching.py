@@ -16,7 +16,7 @@ from jepsen_lite.history import Json, Op, Outcome, to_text
 from jepsen_lite.recorder import Answer, now_ns
 from jepsen_lite.workloads.workload import ROOT, Worker, Workload
 
-HOME: Final = f"{ROOT}/watch"
+BASE_PATH: Final = f"{ROOT}/watch"
 NODES: Final = 12
 EVENT_WITHIN_S: Final = 0.3
 KINDS: Final = {
@@ -41,7 +41,7 @@ class Watch(Workload):
 
     async def prepare(self, store: Store) -> None:
         await store.ensure(ROOT)
-        await store.ensure(HOME)
+        await store.ensure(BASE_PATH)
 
     async def step(self, worker: Worker) -> None:
         if worker.memory.setdefault("number", worker.process) % 2:
@@ -58,7 +58,7 @@ class Watch(Workload):
     # --- writers --------------------------------------------------------------------------------
 
     async def _write(self, worker: Worker) -> None:
-        path, store = f"{HOME}/{worker.dice.randrange(NODES)}", worker.store
+        path, store = f"{BASE_PATH}/{worker.dice.randrange(NODES)}", worker.store
         value, turn = str(next(self._values)), worker.dice.random()
         if turn < 0.15:
             await worker.perform("delete", path, None, lambda: self._delete(store, path))
@@ -97,7 +97,7 @@ class Watch(Workload):
         store: Any = worker.store
         assert isinstance(store, NativeStore)
         begun_ns = now_ns()
-        listing, stream = await ask(store.client.list_and_watch(HOME))
+        listing, stream = await ask(store.client.list_and_watch(BASE_PATH))
         worker.memory["stream"] = stream
         self._note_watch(worker, begun_ns, listing.revision)
 
@@ -105,7 +105,7 @@ class Watch(Workload):
         """A watch is open and tells what comes after ``revision``."""
         worker.memory["watch"] = watch = next(self._ids)
         value = {"watch": watch, "mode": "recursive"}
-        self._note(worker, "watch", HOME, value, begun_ns, revision, revision)
+        self._note(worker, "watch", BASE_PATH, value, begun_ns, revision, revision)
 
     def _note(
         self,
@@ -143,7 +143,7 @@ class Watch(Workload):
 
     async def _read(self, worker: Worker) -> None:
         begun_ns = now_ns()
-        node = await worker.store.get(HOME)
+        node = await worker.store.get(BASE_PATH)
         # Events arrive before the answer that reflects them: they are in the buffer by now.
         self._drain(worker, worker.memory["stream"])
-        self._note(worker, "get", HOME, None, begun_ns, None, node.revision)
+        self._note(worker, "get", BASE_PATH, None, begun_ns, None, node.revision)

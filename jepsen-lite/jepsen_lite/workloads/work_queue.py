@@ -37,14 +37,14 @@ class Jobs(RecipeWorkload):
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
         self._items = itertools.count(1)
-        self._effects = f"{self.home}/effects"
+        self._effects = f"{self.base_path}/effects"
 
     async def prepare(self, store: Store) -> None:
         await super().prepare(store)
         await store.ensure(self._effects)
 
     def _queue(self, store: Store) -> WorkQueue:
-        return WorkQueue(client_of(store), f"{self.home}/queue")
+        return WorkQueue(client_of(store), f"{self.base_path}/queue")
 
     def _own_queue(self, worker: Worker) -> WorkQueue:
         queue: WorkQueue = worker.memory.setdefault("queue", self._queue(worker.store))

@@ -103,11 +103,11 @@ async def test_the_demo_loses_no_request(tmp_path_factory):
     port = free_port([offset + n for offset in (0, 100, 200) for n in range(3)])
     web_port = free_port([0, 1, 2, 3, 4, 10])
     hosts = ",".join(f"127.0.0.1:{port + n}" for n in range(3))
-    home = tmp_path_factory.mktemp("d")
-    log = home / "output"
+    work_dir = tmp_path_factory.mktemp("d")
+    log = work_dir / "output"
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "TMPDIR": str(home),
+        "TMPDIR": str(work_dir),
         "PORT": str(port),
         "WEB_PORT": str(web_port),
         "COORD_HOSTS": hosts,
@@ -119,7 +119,7 @@ async def test_the_demo_loses_no_request(tmp_path_factory):
         while "Ctrl-C" not in log.read_text():
             assert demo.returncode is None
             await asyncio.sleep(0.05)
-        (directory,) = home.glob("ha-web.*")
+        (directory,) = work_dir.glob("ha-web.*")
         senders = [asyncio.create_task(traffic.send_forever(n)) for n in range(CLIENTS)]
         stack.push_async_callback(asyncio.wait, senders)
         for sender in senders:

@@ -101,14 +101,16 @@ def test_a_ca_without_its_key_is_never_replaced(certs, tmp_path):
     assert (tmp_path / "ca.crt").read_bytes() == before
 
 
-def revoked(home):
+def revoked(cert_dir):
     """The serial numbers in a directory's list."""
-    return {entry.serial_number for entry in x509.load_pem_x509_crl((home / "ca.crl").read_bytes())}
+    return {
+        entry.serial_number for entry in x509.load_pem_x509_crl((cert_dir / "ca.crl").read_bytes())
+    }
 
 
-def serial(home):
+def serial(cert_dir):
     """The serial number of a directory's certificate."""
-    return x509.load_pem_x509_certificate((home / "tls.crt").read_bytes()).serial_number
+    return x509.load_pem_x509_certificate((cert_dir / "tls.crt").read_bytes()).serial_number
 
 
 def test_revoking_a_name_covers_its_replaced_certificates(certs, tmp_path):

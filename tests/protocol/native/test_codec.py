@@ -431,7 +431,7 @@ def test_broken_server(payload: bytes) -> None:
         ClientCodec().feed(frame(payload))
 
 
-def test_a_request_too_large_to_send_is_refused_at_home() -> None:
+def test_a_request_too_large_to_send_is_refused_locally() -> None:
     """The client says TooLarge itself: sending would cost it the connection."""
     operations = tuple(rq.Set("/a", bytes(1_000_000), -1) for _ in range(2))
     with pytest.raises(TooLargeError):

@@ -110,13 +110,17 @@ class Scene:
         self.write(private("/top/vault"), private("/top/vault/key"))
         self.write(*(private(f"/top/vault/{NAME}-{n}") for n in range(CHILDREN)))
         for kind, mark in MARKS.items():
-            home = f"/top/vault/{kind}"
-            self.write(private(home, mark), private(f"{home}/{HOLDER}", mode=1))
-            self.write(private(f"{home}/{CONTENDER}{NAME}-", mode=3))
+            base_path = f"/top/vault/{kind}"
+            self.write(private(base_path, mark), private(f"{base_path}/{HOLDER}", mode=1))
+            self.write(private(f"{base_path}/{CONTENDER}{NAME}-", mode=3))
         for route, kind in RECIPES.items():
-            home = f"/top/vault/{route}"
-            self.write(private(home, MARK_PREFIX + kind.encode()), private(f"{home}/c-", mode=3))
-            self.write(*(private(f"{home}/{it}") for it in ("items", "dead", f"dead/{LETTER}")))
+            base_path = f"/top/vault/{route}"
+            self.write(
+                private(base_path, MARK_PREFIX + kind.encode()), private(f"{base_path}/c-", mode=3)
+            )
+            self.write(
+                *(private(f"{base_path}/{it}") for it in ("items", "dead", f"dead/{LETTER}"))
+            )
         self.write(create("/top/late", VALUE), create("/top/gone", VALUE))
         self.middle = self.reader.revision
         self.write(rq.SetAcl("/top/late", PRIVATE, -1), rq.SetAcl("/top/gone", PRIVATE, -1))
@@ -518,8 +522,10 @@ async def test_the_owner_receives_every_marker(scene):
 
 async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
     """The names of its children stay hidden even if these have the open ACL."""
-    home = f"/top/vault/{NAME}-open"
-    scene.write(create(home, MARKS["lock"]), rq.Create(f"{home}/{HOLDER}", VALUE, OPEN, 1, 0))
+    base_path = f"/top/vault/{NAME}-open"
+    scene.write(
+        create(base_path, MARKS["lock"]), rq.Create(f"{base_path}/{HOLDER}", VALUE, OPEN, 1, 0)
+    )
     listings = [it for it in ENDPOINTS if it.method == "GET" and "{path}" not in it.path]
     await call_http(scene, {}, listings)
     call_native(scene, b"", (rq.LIST_WATCH, rq.SESSIONS, rq.WHY_SESSION, rq.USAGE, rq.SEARCH))

@@ -64,9 +64,9 @@ def test_what_is_documented_is_told(tmp_path: Path) -> None:
 def test_revoked_certificates_are_counted(tmp_path):
     """An alert compares this number between servers."""
     pki, single = Pki(tmp_path), Single()
-    home = pki.server()
-    (home / "ca.crl").write_bytes(crl(pki, pki.client("eve"), pki.client("mallory")))
-    tls = ServerTls(configured(home))
+    cert_dir = pki.server()
+    (cert_dir / "ca.crl").write_bytes(crl(pki, pki.client("eve"), pki.client("mallory")))
+    tls = ServerTls(configured(cert_dir))
     single.node.settings = replace(
         single.node.settings, network_status=lambda: {"tls": tls.status()}
     )
