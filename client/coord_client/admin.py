@@ -122,11 +122,11 @@ class Admin:
         """
         applied = start
         while start <= applied:
-            _, runs, applied = await self._call(rq.LOG_TAIL, {"from": start})
-            for first, term, kind, payloads in runs:
+            _, batches, applied = await self._call(rq.LOG_TAIL, {"from": start})
+            for first, term, kind, payloads in batches:
                 yield LogRun(first, term, kind, tuple(payloads))
                 start = first + len(payloads)
-            if not runs:
+            if not batches:
                 return
 
     async def history(

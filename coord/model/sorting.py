@@ -12,19 +12,19 @@ SORTED_AT_ONCE: Final = 2_048
 
 def sorted_in_steps(items: list[Any]) -> Generator[None, None, list[Any]]:
     """``sorted(items)``, with pauses if there are more than SORTED_AT_ONCE."""
-    runs: list[list[Any]] = []
+    chunks: list[list[Any]] = []
     for at in range(0, len(items), SORTED_AT_ONCE):
         if at:
             yield
-        run = sorted(items[at : at + SORTED_AT_ONCE])
-        if runs and not run[0] < runs[-1][-1]:
-            runs[-1] += run
+        chunk = sorted(items[at : at + SORTED_AT_ONCE])
+        if chunks and not chunk[0] < chunks[-1][-1]:
+            chunks[-1] += chunk
         else:
-            runs.append(run)
-    if len(runs) == 1:
-        return runs[0]
+            chunks.append(chunk)
+    if len(chunks) == 1:
+        return chunks[0]
     ordered: list[Any] = []
-    rest = merge(*runs)
+    rest = merge(*chunks)
     while len(ordered) < len(items):
         yield
         ordered += islice(rest, SORTED_AT_ONCE)

@@ -121,7 +121,7 @@ class Fault:
     verified: str = ""
 
 
-class LogRun(NamedTuple):
+class LogBatch(NamedTuple):
     """Consecutive entries of the committed log, as one node tells it."""
 
     node: str
@@ -141,7 +141,7 @@ class History:
     ops: list[Op] = field(default_factory=list)
     calls: list[Call] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
-    log: list[LogRun] = field(default_factory=list)
+    log: list[LogBatch] = field(default_factory=list)
     is_cut_short: bool = False
     """The file ends within a line: its writer was interrupted."""
     has_times: bool = True
@@ -186,8 +186,8 @@ def to_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def entries(log: Iterable[LogRun]) -> Iterator[tuple[int, int, int, bytes]]:
+def entries(log: Iterable[LogBatch]) -> Iterator[tuple[int, int, int, bytes]]:
     """(index, term, kind, payload) of each entry of some runs."""
-    for run in log:
-        for at, payload in enumerate(run.payloads):
-            yield run.first + at, run.term, run.kind, payload
+    for batch in log:
+        for at, payload in enumerate(batch.payloads):
+            yield batch.first + at, batch.term, batch.kind, payload

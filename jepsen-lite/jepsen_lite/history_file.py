@@ -24,7 +24,7 @@ from jepsen_lite.history import (
     Fault,
     History,
     Json,
-    LogRun,
+    LogBatch,
     Op,
     Outcome,
 )
@@ -115,10 +115,10 @@ def fault_line(fault: Fault) -> str:
     )
 
 
-def log_line(run: LogRun) -> str:
+def log_line(batch: LogBatch) -> str:
     """A run of log entries."""
-    payloads = [base64.b64encode(payload).decode("ascii") for payload in run.payloads]
-    return _compact({"log": [run.node, run.first, run.term, run.kind, payloads]})
+    payloads = [base64.b64encode(payload).decode("ascii") for payload in batch.payloads]
+    return _compact({"log": [batch.node, batch.first, batch.term, batch.kind, payloads]})
 
 
 class Writer:
@@ -147,9 +147,9 @@ class Writer:
         """Write a fault once it has ended."""
         self._file.write(fault_line(fault) + "\n")
 
-    def log(self, run: LogRun) -> None:
+    def log(self, batch: LogBatch) -> None:
         """Write a part of a node's log."""
-        self._file.write(log_line(run) + "\n")
+        self._file.write(log_line(batch) + "\n")
 
     def close(self) -> None:
         """Finish the file."""
@@ -176,8 +176,8 @@ def write(path: Path, history: History) -> None:
             writer.call(call)
         for fault in history.faults:
             writer.fault(fault)
-        for run in history.log:
-            writer.log(run)
+        for batch in history.log:
+            writer.log(batch)
 
 
 # --- reading ------------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ def _take(history: History, record: Json, line: int) -> None:
     elif "fault" in record:
         history.faults.append(_fault(record))
     elif "log" in record:
-        history.log.append(_log_run(record["log"]))
+        history.log.append(_log_batch(record["log"]))
     else:
         raise _WrongError("neither an operation (f) nor call, fault or log")
 
@@ -362,7 +362,7 @@ def _fault(record: dict[str, Json]) -> Fault:
     )
 
 
-def _log_run(fields: Json) -> LogRun:
+def _log_batch(fields: Json) -> LogBatch:
     _need(isinstance(fields, list) and len(fields) == 5, "log: expected 5 fields")
     node, first, term, kind, payloads = fields
     _need(isinstance(node, str), "log: node is not a string")
@@ -372,4 +372,4 @@ def _log_run(fields: Json) -> LogRun:
         decoded = [base64.b64decode(payload, validate=True) for payload in payloads]
     except (TypeError, ValueError, binascii.Error) as error:
         raise _WrongError(f"log: payload is not base64 ({error})") from None
-    return LogRun(node, first, term, kind, decoded)
+    return LogBatch(node, first, term, kind, decoded)

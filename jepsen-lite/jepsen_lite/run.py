@@ -289,8 +289,8 @@ class Run:
         """Record every server's own copy, so that the order checker can compare them."""
         self._enter("reading the log")
         try:
-            async for run in cluster.log():
-                writer.log(run)
+            async for batch in cluster.log():
+                writer.log(batch)
         except ClusterError as error:
             self.seen.cannot_say(str(error))
 

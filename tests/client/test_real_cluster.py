@@ -231,9 +231,9 @@ async def test_admin_calls(real: Cluster) -> None:
         (session,) = await client.admin.sessions()
         assert (session["session"], session["client"]) == (client.session_id, "admin test")
         assert (await client.why_session(client.session_id))["state"] == "open"
-        runs = [run async for run in client.admin.log_tail(1)]
-        assert runs[0].first == 1
-        assert sum(len(run.payloads) for run in runs) >= newest["revision"]
+        batches = [batch async for batch in client.admin.log_tail(1)]
+        assert batches[0].first == 1
+        assert sum(len(batch.payloads) for batch in batches) >= newest["revision"]
         revision, size = await client.admin.snapshot(timeout_s=PATIENCE_S)
         assert revision >= newest["revision"]
         assert size > 0

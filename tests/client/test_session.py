@@ -563,7 +563,7 @@ def test_bounds_and_misuse_are_refused_at_once() -> None:
 
 
 @given(st.integers(1, 7))
-def test_answers_cut_anywhere_are_understood(size: int) -> None:
+def test_answers_split_anywhere_are_understood(size: int) -> None:
     """The stream may arrive in pieces of any size."""
     world = attached()
     outcomes = [world.submit(b"%d" % number) for number in range(3)]

@@ -110,16 +110,16 @@ def _stat(stat: Stat, play: Play, ranks: dict[int, int]) -> Record:
 def _acl(entries: list[AclEntry]) -> list[list[Any]]:
     """In order, but for neighbouring digests of equal permissions: "auth" stands for a set."""
     plain: list[list[Any]] = []
-    run: list[list[Any]] = []
+    group: list[list[Any]] = []
     for entry in entries:
-        if run and [entry.perms, entry.scheme] != run[-1][:2]:
-            plain += sorted(run)
-            run = []
-        run.append(list(entry))
+        if group and [entry.perms, entry.scheme] != group[-1][:2]:
+            plain += sorted(group)
+            group = []
+        group.append(list(entry))
         if entry.scheme != "digest":
-            plain += run
-            run = []
-    return plain + sorted(run)
+            plain += group
+            group = []
+    return plain + sorted(group)
 
 
 def _own(step: Step, body: Any) -> Any:

@@ -15,7 +15,7 @@ from jepsen_lite.history import (
     Call,
     Fault,
     History,
-    LogRun,
+    LogBatch,
     Op,
     Outcome,
     entries,
@@ -35,7 +35,7 @@ def _sample() -> History:
     call.id = 0
     history.calls.append(call)
     history.faults.append(Fault("kill", ["n1"], 12, 30, "process gone"))
-    history.log.append(LogRun("n1", 7, 2, 0, [b"\x00a", b"b"]))
+    history.log.append(LogBatch("n1", 7, 2, 0, [b"\x00a", b"b"]))
     return history
 
 

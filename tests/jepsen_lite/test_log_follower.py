@@ -54,17 +54,17 @@ def _fake_clients(monkeypatch):
     monkeypatch.setattr(log_follower, "WAIT_S_MAX", 3_600)
 
 
-def indexes(runs):
+def indexes(batches):
     """The indexes of the entries, after checking that each has its own payload."""
-    assert all(payload == b"%d" % index for index, _, _, payload in entries(runs))
-    return [index for index, *_ in entries(runs)]
+    assert all(payload == b"%d" % index for index, _, _, payload in entries(batches))
+    return [index for index, *_ in entries(batches)]
 
 
 @contextlib.asynccontextmanager
 async def following(*servers):
     """A running follower, and the fake history that it writes to."""
-    runs = []
-    writer = SimpleNamespace(newest_revision=0, log=runs.append, runs=runs)
+    batches = []
+    writer = SimpleNamespace(newest_revision=0, log=batches.append, batches=batches)
     follower = LogFollower(servers, writer)
     task = asyncio.create_task(follower.run())
     try:
@@ -77,9 +77,9 @@ async def following(*servers):
 
 async def copied(writer, count):
     """Wait for this many entries, and return their indexes."""
-    while len(indexes(writer.runs)) < count:
+    while len(indexes(writer.batches)) < count:
         await asyncio.sleep(0.001)
-    return indexes(writer.runs)
+    return indexes(writer.batches)
 
 
 async def test_a_flood_cannot_outrun_the_reader():
@@ -110,7 +110,7 @@ async def test_clients_do_not_wait_for_entries_that_no_server_has():
     async with following(Server("n1", 5_000, 9_000), Server("n2", 10, 9_000)) as (follower, writer):
         writer.newest_revision = 9_000
         await follower.keep_up()
-        assert writer.runs == []
+        assert writer.batches == []
 
 
 async def test_the_final_copy_survives_a_compaction():

@@ -15,7 +15,7 @@ from coord.raft.types import Member, MemberRole, Membership
 from jepsen_lite.checkers import order
 from jepsen_lite.checkers.order import plain
 from jepsen_lite.explanation import explain
-from jepsen_lite.history import NEVER, UNKNOWN_REVISION, Call, History, LogRun, Op, Outcome
+from jepsen_lite.history import NEVER, UNKNOWN_REVISION, Call, History, LogBatch, Op, Outcome
 from jepsen_lite.replay.codes import (
     ATTACH_SESSION,
     CLOSE_SESSION,
@@ -93,7 +93,7 @@ class Service:
         """Everything, the log as two nodes tell it."""
         history = History(calls=self.calls)
         for node in ("n1", "n2"):
-            history.log.append(LogRun(node, 1, 1, 0, list(self.payloads)))
+            history.log.append(LogBatch(node, 1, 1, 0, list(self.payloads)))
         return history
 
 
@@ -339,8 +339,11 @@ def test_logs_that_differ() -> None:
 def test_a_server_that_changes_its_log_is_named_once() -> None:
     """After a power loss, the sentence began with "servers n1 and n1"."""
     history = _served().history()
-    run = history.log[0]
-    history.log = [run, LogRun(run.node, run.first, run.term + 1, run.kind, run.payloads)]
+    batch = history.log[0]
+    history.log = [
+        batch,
+        LogBatch(batch.node, batch.first, batch.term + 1, batch.kind, batch.payloads),
+    ]
 
     (finding,) = order.check(history).findings
     assert finding.sentence.startswith("server n1 committed two different entries at log index 1,")
@@ -349,10 +352,10 @@ def test_a_server_that_changes_its_log_is_named_once() -> None:
 def test_terms_never_fall() -> None:
     """Entries of an older term do not follow those of a newer one."""
     history = _served().history()
-    run = history.log[0]
+    batch = history.log[0]
     history.log = [
-        LogRun("n1", 1, 2, 0, run.payloads[:4]),
-        LogRun("n1", 5, 1, 0, run.payloads[4:]),
+        LogBatch("n1", 1, 2, 0, batch.payloads[:4]),
+        LogBatch("n1", 5, 1, 0, batch.payloads[4:]),
     ]
 
     assert _rules(history) == {"log"}

@@ -231,7 +231,7 @@ async def test_a_frame_that_comes_after_the_end_is_lost() -> None:
     pipe.close()
 
 
-async def test_frames_that_may_not_be_touched_are_not() -> None:
+async def test_frames_that_may_not_be_altered_are_not() -> None:
     """A link's own business arrives whatever the weather is."""
     async with world(lambda body: body.startswith(b"batch")) as it:
         it.network.lay("test", {THERE: Conditions(drop=1.0)})
@@ -262,7 +262,7 @@ async def test_a_sender_without_end_is_held_up() -> None:
         draining.cancel()
 
 
-def test_frames_are_cut_anywhere() -> None:
+def test_frames_are_split_anywhere() -> None:
     """However the stream is split, the same frames come out."""
     stream = b"".join(MANY[:20])
     for width in (1, 3, 8, 100):
@@ -271,7 +271,7 @@ def test_frames_are_cut_anywhere() -> None:
         assert found == MANY[:20]
 
 
-def test_a_length_that_cannot_be_ends_the_cutting() -> None:
+def test_a_length_that_cannot_be_ends_the_framing() -> None:
     """Garbage passes as it is: it is for the receiver to refuse."""
     garbage = b"\xff\xff\xff\xffwhatever"
     assert Frames().feed(MANY[0] + garbage) == [MANY[0], garbage]

@@ -149,7 +149,7 @@ def test_empty_history_has_a_report() -> None:
     assert "Unknown" in page(History(), _result(verdict="unknown"))
 
 
-def test_long_values_are_cut() -> None:
+def test_long_values_are_truncated() -> None:
     """Labels stay short."""
     assert len(label(Op(0, "write", "x", "a" * 10_000, 0))) <= 160
 

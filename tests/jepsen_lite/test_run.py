@@ -80,8 +80,8 @@ def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.Mo
     assert result.verdict is Verdict.VALID, why(result)
     history = history_file.read(result.directory / HISTORY)
     assert {fault.name for fault in history.faults} == {"large-transaction", "large-session"}
-    assert max(len(payload) for run in history.log for payload in run.payloads) > 900_000
-    assert {run.node for run in history.log} == {"n1", "n2"}
+    assert max(len(payload) for batch in history.log for payload in batch.payloads) > 900_000
+    assert {batch.node for batch in history.log} == {"n1", "n2"}
 
 
 @pytest.mark.slow

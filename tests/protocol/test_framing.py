@@ -14,10 +14,10 @@ from coord.protocol.framing import LENGTH, FrameSplitter, frame
 def test_pieces_do_not_matter(payloads: list[bytes], data: st.DataObject) -> None:
     """Any cutting of a stream of frames gives back the payloads, in order."""
     stream = b"".join(map(frame, payloads))
-    cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=10)))
+    splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=10)))
     splitter = FrameSplitter()
     found: list[bytes] = []
-    for start, stop in zip([0, *cuts], [*cuts, len(stream)], strict=True):
+    for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
         found += splitter.feed(stream[start:stop])
     assert found == payloads
 

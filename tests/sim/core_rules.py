@@ -90,8 +90,8 @@ class CoreRules:
             if message.term >= raft.term:
                 seen.heard = (message.term, raft.now)
             if isinstance(message, AppendEntries):
-                run = message.entries
-                verified = message.prev_index if run is None else run.last
+                batch = message.entries
+                verified = message.prev_index if batch is None else batch.last
                 seen.commit_max = max(verified, raft.log.commit)
         elif isinstance(message, PreVoteResponse) and message.granted:
             seen.grants.add(((message.frm, message.incarnation), message.term))
@@ -183,8 +183,8 @@ def _newest_configuration(raft: Raft) -> Membership | None:
     """Of the entries on disk; None if none is there."""
     newest, first = None, raft.log.first
     while first <= raft.log.last:
-        for run in raft.storage.slices(first, raft.log.last, _SCAN_BYTES):
-            if run.kind is EntryKind.CONFIG:
-                newest = Membership.decode(run.payloads[-1])
-            first = Index(run.last + 1)
+        for batch in raft.storage.slices(first, raft.log.last, _SCAN_BYTES):
+            if batch.kind is EntryKind.CONFIG:
+                newest = Membership.decode(batch.payloads[-1])
+            first = Index(batch.last + 1)
     return newest

@@ -111,23 +111,24 @@ class Invariants:
     def applying(self, member: Member, slices: list[LogSlice], now_us: int) -> None:
         """Entries go into a state machine: they must be the committed log's next ones."""
         log = self._history.log
-        for run in slices:
-            for at, payload in enumerate(run.payloads, run.first):
+        for batch in slices:
+            for at, payload in enumerate(batch.payloads, batch.first):
                 if at <= len(log):
                     known = log[at - 1]
                     require(
-                        (known.term, known.kind, known.payload) == (run.term, run.kind, payload),
+                        (known.term, known.kind, known.payload)
+                        == (batch.term, batch.kind, payload),
                         "state-machine-safety",
-                        f"node {member.id} applies another entry {at}@{run.term}",
+                        f"node {member.id} applies another entry {at}@{batch.term}",
                     )
                     continue
                 require(at == len(log) + 1, "applied-in-order", f"{at} after {len(log)}")
-                if run.term not in self._terms:
-                    self._terms.add(run.term)
+                if batch.term not in self._terms:
+                    self._terms.add(batch.term)
                     self.reached["leader change"] += 1
-                if run.kind is EntryKind.CONFIG and at > 1:
+                if batch.kind is EntryKind.CONFIG and at > 1:
                     self._note_configuration(Membership.decode(payload))
-                log.append(Committed(at, run.term, int(run.kind), payload))
+                log.append(Committed(at, batch.term, int(batch.kind), payload))
                 self._history.applied_us[at] = now_us
 
     def _note_configuration(self, membership: Membership) -> None:

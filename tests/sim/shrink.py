@@ -114,7 +114,7 @@ class Shrinker:
                 if value < getattr(self._best, name):
                     yield replace(self._best, **{name: value})
         for part in SHORTER:
-            yield self._cut_to(self._best.fault_ms - self._best.fault_ms // part)
+            yield self._truncated(self._best.fault_ms - self._best.fault_ms // part)
         for program in self._best.programs:
             left = tuple(kind for kind in self._best.programs if kind != program)
             if left:
@@ -137,7 +137,7 @@ class Shrinker:
                 changed = replace(getattr(self._best, name), **{part.name: value})
                 yield replace(self._best, **{name: changed})
 
-    def _cut_to(self, fault_ms: int) -> Plan:
+    def _truncated(self, fault_ms: int) -> Plan:
         faults = tuple(fault for fault in self._best.faults if fault.at_ms < fault_ms)
         return replace(self._best, fault_ms=fault_ms, faults=faults)
 

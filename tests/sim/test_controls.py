@@ -65,12 +65,12 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
     def falsified(slices: list[LogSlice]) -> list[LogSlice]:
         return [
             LogSlice(
-                run.first,
-                run.term,
-                run.kind,
-                [payload.replace(b"c1/", b"c9/") for payload in run.payloads],
+                batch.first,
+                batch.term,
+                batch.kind,
+                [payload.replace(b"c1/", b"c9/") for payload in batch.payloads],
             )
-            for run in slices
+            for batch in slices
         ]
 
     cluster.members[2].given = falsified

@@ -75,7 +75,7 @@ async def past_changes(world, root, size):
     async with world.measured():
         assert len(await client.history(paths[-1])) == 11
         assert not await client.history(paths[-1], before=1)
-        assert [run async for run in client.admin.log_tail(before)]
+        assert [batch async for batch in client.admin.log_tail(before)]
         command = (sys.executable, "-m", "coord", *revert, "--hosts", world.leader.client)
         process = await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=PIPE)
         _, errors = await process.communicate()

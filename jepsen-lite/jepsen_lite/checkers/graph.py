@@ -56,7 +56,7 @@ class Graph:
                     if work:
                         low[work[-1][0]] = min(low[work[-1][0]], low[node])
                     if low[node] == number[node]:
-                        yield from self._cut(node, stack, on_stack)
+                        yield from self._pop_component(node, stack, on_stack)
 
     def _open(
         self,
@@ -73,7 +73,7 @@ class Graph:
         work.append((node, iter(self._next.get(node, ()))))
 
     @staticmethod
-    def _cut(node: int, stack: list[int], on_stack: set[int]) -> Iterator[set[int]]:
+    def _pop_component(node: int, stack: list[int], on_stack: set[int]) -> Iterator[set[int]]:
         part = set()
         while True:
             member = stack.pop()

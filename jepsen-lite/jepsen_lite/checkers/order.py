@@ -16,7 +16,7 @@ import struct
 from functools import cached_property
 from typing import Any, Final
 
-from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogRun, Outcome, to_text
+from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogBatch, Outcome, to_text
 from jepsen_lite.replay.codes import CLOSE_SESSION, CREATE, MULTI, NO_NODE, REFUSE
 from jepsen_lite.replay.log import Answer, Model
 from jepsen_lite.replay.znode import PackedStat
@@ -141,27 +141,27 @@ def _is_uncheckable(call: Call) -> bool:
 # --- the log ------------------------------------------------------------------------------------
 
 
-def _agreed(judgement: Judgement, runs: list[LogRun]) -> list[Entry] | None:
+def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None:
     """The one log that all nodes tell, from index 1; None if there is none."""
     held: dict[int, Entry] = {}
     teller: dict[int, str] = {}
-    for run in runs:
-        for index, payload in enumerate(run.payloads, run.first):
-            entry = (run.term, run.kind, payload)
+    for batch in batches:
+        for index, payload in enumerate(batch.payloads, batch.first):
+            entry = (batch.term, batch.kind, payload)
             other = held.setdefault(index, entry)
             if other != entry:
                 sentence = (
-                    f"servers {teller[index]} and {run.node} committed different entries at log"
+                    f"servers {teller[index]} and {batch.node} committed different entries at log"
                     f" index {index}, but all servers should have the same log"
                 )
-                if teller[index] == run.node:
+                if teller[index] == batch.node:
                     sentence = (
-                        f"server {run.node} committed two different entries at log index {index},"
+                        f"server {batch.node} committed two different entries at log index {index},"
                         " but a committed entry should never change"
                     )
                 judgement.add("agreement", sentence)
                 return None
-            teller.setdefault(index, run.node)
+            teller.setdefault(index, batch.node)
     if not held:
         judgement.cannot_say("the history has no log records")
         return None

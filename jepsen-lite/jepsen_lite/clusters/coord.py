@@ -10,7 +10,7 @@ from coord.model.errors import CoordError
 from jepsen_lite.clusters import watching
 from jepsen_lite.clusters.cluster import Cluster, ClusterError, Node
 from jepsen_lite.clusters.log_follower import whole_log
-from jepsen_lite.history import LogRun
+from jepsen_lite.history import LogBatch
 
 POLL_S: Final = 0.05
 LAG_MAX: Final = 500
@@ -89,11 +89,11 @@ class CoordCluster(Cluster):
             raise DivergedError(f"the servers hold different data at index {index}: {seen}")
         return f"all servers have digest {digest} at index {index}"
 
-    async def log(self) -> AsyncIterator[LogRun]:
+    async def log(self) -> AsyncIterator[LogBatch]:
         for node in self.nodes:
             try:
-                runs = await whole_log(node)
+                batches = await whole_log(node)
             except (CoordError, OSError) as error:
                 raise ClusterError(f"cannot read the log of {node.name}: {error}") from error
-            for run in runs:
-                yield run
+            for batch in batches:
+                yield batch

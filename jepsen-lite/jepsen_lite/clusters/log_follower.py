@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import CompactedError, CoordError
 from jepsen_lite.clusters.watching import harness
-from jepsen_lite.history import LogRun
+from jepsen_lite.history import LogBatch
 
 if TYPE_CHECKING:
     from coord_client import Client
@@ -71,11 +71,11 @@ class LogFollower:
         """Copy the entries that this server has applied. Returns whether it had new ones."""
         start, has_more = self._next, False
         try:
-            async for run in client.admin.log_tail(start):
+            async for batch in client.admin.log_tail(start):
                 has_more = True
-                if not (payloads := list(run.payloads[self._next - run.first :])):
+                if not (payloads := list(batch.payloads[self._next - batch.first :])):
                     break  # Another reader is ahead.
-                self._writer.log(LogRun(node.name, self._next, run.term, run.kind, payloads))
+                self._writer.log(LogBatch(node.name, self._next, batch.term, batch.kind, payloads))
                 self._next += len(payloads)
                 self._compacted.clear()
                 self._release_clients()
@@ -97,15 +97,15 @@ async def _wait(event: asyncio.Event, seconds: float) -> None:
             await event.wait()
 
 
-async def whole_log(node: Node) -> list[LogRun]:
+async def whole_log(node: Node) -> list[LogBatch]:
     """Everything that a server's log holds. Raises CoordError, OSError."""
     async with harness(node.direct, ANSWER_WITHIN_S) as client:
         start = 1
         while True:
             try:
                 return [
-                    LogRun(node.name, run.first, run.term, run.kind, list(run.payloads))
-                    async for run in client.admin.log_tail(start)
+                    LogBatch(node.name, batch.first, batch.term, batch.kind, list(batch.payloads))
+                    async for batch in client.admin.log_tail(start)
                 ]
             except CompactedError:
                 # A snapshot can finish, and the log be compacted, between any two requests.

@@ -379,10 +379,10 @@ class _Undo:
 
     def remember(self, path: str) -> None:
         """An operation is about to touch this path and its parent."""
-        for touched in (path, parent_path(path)):
-            if touched not in self._nodes:
-                node = self._tree.nodes.get(touched)
-                self._nodes[touched] = None if node is None else replace(node)
+        for changed in (path, parent_path(path)):
+            if changed not in self._nodes:
+                node = self._tree.nodes.get(changed)
+                self._nodes[changed] = None if node is None else replace(node)
 
     def keep(self, path: str) -> None:
         """The service is about to change this node by itself."""

@@ -51,7 +51,7 @@ def test_the_total_is_followed_by_the_ranking(hosts, sort, first):
     assert counts(du(hosts, "/app", "--json", "--top", "1", "--sort", sort)) == [("/app", 9), first]
 
 
-def test_the_table_says_when_it_is_cut(hosts):
+def test_the_table_says_when_it_is_truncated(hosts):
     """Sizes have units, and the note goes to stderr."""
     result = du(hosts, "/app", "--depth", "1", "--top", "2")
     header, total, big, _ = (line.split() for line in result.stdout.splitlines())

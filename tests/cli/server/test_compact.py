@@ -39,8 +39,8 @@ def bloat(store):
     """Leave 4 MiB of free pages in the tree, and as much in entries that change nothing."""
     failing = commands.encode_write(Create("/no/parent", bytes(MIB), OPEN, 0, 0), 0, 0, 0, 0, None)
     payloads = [commands.STAMP.pack(2_000, 2_000) + failing] * 4
-    run = LogSlice(Index(store.log.last_index() + 1), Term(1), EntryKind.NORMAL, payloads)
-    store.log.write([LogWrite([run])])
+    batch = LogSlice(Index(store.log.last_index() + 1), Term(1), EntryKind.NORMAL, payloads)
+    store.log.write([LogWrite([batch])])
     catch_up(store)
     store.machine.fold()
     engine = store.tree.engine

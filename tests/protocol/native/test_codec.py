@@ -61,11 +61,11 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
     ]
 
 
-def fed(stream: bytes, cuts: list[int]) -> tuple[list[Decoded], bool]:
+def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
     """What a new codec makes of ``stream`` cut there; and whether it closed the connection."""
     codec = NativeCodec()
     found: list[Decoded] = []
-    for start, stop in zip([0, *cuts], [*cuts, len(stream)], strict=True):
+    for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
         try:
             found += codec.feed(stream[start:stop])
         except ProtocolError:
@@ -229,10 +229,10 @@ def test_the_largest_frame_is_read() -> None:
 def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> None:
     """Requests, good and bad, are the same however the network cuts their bytes."""
     stream = OPENING + b"".join(packed(xid, *body) for xid, body in enumerate(bodies, 1))
-    cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
+    splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
     whole = fed(stream, [])
     assert not whole[1]
-    for pieces in (cuts, list(range(1, len(stream)))):
+    for pieces in (splits, list(range(1, len(stream)))):
         found, closed = fed(stream, pieces)
         assert comparable(found) == comparable(whole[0])
         assert not closed

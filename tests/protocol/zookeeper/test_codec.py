@@ -53,11 +53,11 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
     return [(token, plain(item), *numbers) for token, item, *numbers in decoded]
 
 
-def fed(stream: bytes, cuts: list[int]) -> tuple[list[Decoded], bool]:
+def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
     """What a new codec makes of ``stream`` cut there; and whether it closed the connection."""
     codec = ZooKeeperCodec(4_096)
     found: list[Decoded] = []
-    for start, stop in zip([0, *cuts], [*cuts, len(stream)], strict=True):
+    for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
         try:
             found += codec.feed(stream[start:stop])
         except ProtocolError:
@@ -445,11 +445,11 @@ def test_pieces_do_not_matter(
     """Requests, good and bad, are the same however the network cuts their bytes; each names its
     xid, and whatever it came to can be answered."""
     stream = stream_of(chosen)
-    cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
+    splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
     whole, closed = fed(stream, [])
     assert not closed
     assert [token & 0xFFFF_FFFF for token, *_ in whole[1:]] == [c[0] & 0xFFFF_FFFF for c in chosen]
-    for pieces in (cuts, list(range(1, len(stream)))):
+    for pieces in (splits, list(range(1, len(stream)))):
         found, closed = fed(stream, pieces)
         assert not closed
         assert comparable(found) == comparable(whole)

@@ -89,10 +89,10 @@ class _Stream:
         self.told = revision
         return [f"watches/newer-state: {self.name}: a reply at {revision} before event {owed}"]
 
-    def is_cut_off(self, cuts: set[int]) -> bool:
+    def is_compacted(self, compactions: set[int]) -> bool:
         """What it should tell next was compacted away when it was resumed."""
         owed = self._heard.after(self.told)
-        return any(self.newest <= cut < owed for cut in cuts)
+        return any(self.newest <= compacted < owed for compacted in compactions)
 
     def pushed(self, push: Pushed) -> list[str]:
         """A message of the stream arrived."""
@@ -235,7 +235,7 @@ def _check_subscription(
     name = f"{subscription.client}'s subscription to {subscription.path}"
     stream = _Stream(name, heard, subscription.values)
     sure = _newest_applied(history, subscription.established_us)
-    cuts = _cuts(history, subscription)
+    compactions = _compactions(history, subscription)
     problems: list[str] = []
     seen = iter([*subscription.seen, (len(subscription.heard) + 1, -1)])
     count, revision = next(seen)
@@ -246,7 +246,7 @@ def _check_subscription(
             lists_next = all(
                 changes is None for _, changes in subscription.heard[position : position + 1]
             )
-            if stream.told >= 0 and not (lists_next and stream.is_cut_off(cuts)):
+            if stream.told >= 0 and not (lists_next and stream.is_compacted(compactions)):
                 problems += stream.replied(revision)
             count, revision = next(seen)
         if position < len(subscription.heard):
@@ -254,7 +254,7 @@ def _check_subscription(
     return problems
 
 
-def _cuts(history: History, subscription: Subscription) -> set[int]:
+def _compactions(history: History, subscription: Subscription) -> set[int]:
     """Revisions from which on the client was told that the service no longer knows what happened:
     what comes next is a listing, and answers to what was asked meanwhile may precede it."""
     found: set[int] = set()

@@ -466,40 +466,40 @@ class ClusterChecker:
                 f"{key} rewrites its log from {first}, it had {view.handed}",
             )
             previous = raft.log.term(Index(first - 1))
-            for run in ready.entries:
-                self._check_matching(key, run, previous)
-                previous = run.term
+            for batch in ready.entries:
+                self._check_matching(key, batch, previous)
+                previous = batch.term
             view.handed = ready.entries[-1].last
-        for run in ready.committed:
-            self._check_applied(key, view, run)
+        for batch in ready.committed:
+            self._check_applied(key, view, batch)
 
-    def _check_matching(self, key: Key, run: LogSlice, previous: Term | None) -> None:
-        for offset, payload in enumerate(run.payloads):
-            index = Index(run.first + offset)
-            known = self._entries.setdefault((index, run.term), (run.kind, payload, previous))
+    def _check_matching(self, key: Key, batch: LogSlice, previous: Term | None) -> None:
+        for offset, payload in enumerate(batch.payloads):
+            index = Index(batch.first + offset)
+            known = self._entries.setdefault((index, batch.term), (batch.kind, payload, previous))
             require(
-                known[:2] == (run.kind, payload)
+                known[:2] == (batch.kind, payload)
                 and (previous is None or known[2] is None or known[2] == previous),
                 "log-matching",
-                f"{key} has another {index}@{run.term}, or something else before it",
+                f"{key} has another {index}@{batch.term}, or something else before it",
             )
-            previous = run.term
+            previous = batch.term
 
-    def _check_applied(self, key: Key, view: _View, run: LogSlice) -> None:
+    def _check_applied(self, key: Key, view: _View, batch: LogSlice) -> None:
         require(
-            run.first == view.applied + 1,
+            batch.first == view.applied + 1,
             "applied-in-order",
-            f"{key} applies {run.first} after {view.applied}",
+            f"{key} applies {batch.first} after {view.applied}",
         )
-        for offset, payload in enumerate(run.payloads):
-            index = Index(run.first + offset)
-            known = self._entries.get((index, run.term))
+        for offset, payload in enumerate(batch.payloads):
+            index = Index(batch.first + offset)
+            known = self._entries.get((index, batch.term))
             require(
-                self.committed.get(index) == run.term and (known is None or known[1] == payload),
+                self.committed.get(index) == batch.term and (known is None or known[1] == payload),
                 "state-machine-safety",
-                f"{key} applies {index}@{run.term}, committed is {self.committed.get(index)}",
+                f"{key} applies {index}@{batch.term}, committed is {self.committed.get(index)}",
             )
-        view.applied = run.last
+        view.applied = batch.last
 
     def installed(self, key: Key, index: Index) -> None:
         """A snapshot replaced the state machine; call before ``after``."""

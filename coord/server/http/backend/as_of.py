@@ -113,12 +113,12 @@ class Past:
                 return True
             room -= 1
             try:
-                touched = next(self._rest, None)
+                change = next(self._rest, None)
             except CompactedError:
                 self._is_trimmed = True
                 raise
-            if touched is not None:
-                self._note(touched)
+            if change is not None:
+                self._note(change)
                 continue
             seen = self._seen
             if seen == self._node.reader.revision:
@@ -135,19 +135,19 @@ class Past:
         """Installing a snapshot can replace the reader between two steps."""
         return self._node.reader.journal()
 
-    def _note(self, touched: Touched) -> None:
+    def _note(self, change: Touched) -> None:
         """Keep the znode's former state, and the change to its parent's children."""
-        if touched.path not in self._then:
-            created = self._created[touched.path]
-            self._then[touched.path] = Then(touched.revision, touched.old, created)
-        parent, name = parent_of(touched.path), name_of(touched.path)
-        existed = self._then[touched.path].stat is not None
+        if change.path not in self._then:
+            created = self._created[change.path]
+            self._then[change.path] = Then(change.revision, change.old, created)
+        parent, name = parent_of(change.path), name_of(change.path)
+        existed = self._then[change.path].stat is not None
         below = (self._gone if existed else self._made).setdefault(parent, set())
-        if existed != touched.exists:
+        if existed != change.exists:
             below.add(name)
         else:
             below.discard(name)
-        if touched.old is None:
+        if change.old is None:
             self._created[parent] += 1
 
     def stat(self, path: str) -> bytes | None:

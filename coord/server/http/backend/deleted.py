@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from coord.store.query.backwards import Earlier
     from coord.store.query.history import JournalReader
 
-RUN_PAUSE_MS_MAX: Final = 30_000
+BATCH_PAUSE_MS_MAX: Final = 30_000
 """Earlier deletes that are further apart are offered one run at a time."""
 
 
@@ -95,13 +95,13 @@ def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | 
         path, row = change.path, change.row
         if path == root and change.old_acl is None:
             break
-        if first and first.row.log_ms - row.log_ms > RUN_PAUSE_MS_MAX:
+        if first and first.row.log_ms - row.log_ms > BATCH_PAUSE_MS_MAX:
             break
         if not change.is_delete or change.is_ephemeral or not path.startswith(prefix):
             continue
         was_recreated = past.znodes[path].then if path in past.znodes else node.reader.stat(path)
-        extends_run = not first or first.row.session != deleter or row.session == deleter
-        if extends_run and not was_recreated:
+        extends_batch = not first or first.row.session != deleter or row.session == deleter
+        if extends_batch and not was_recreated:
             first = change
     return first
 

@@ -229,7 +229,7 @@ class Caller:
                 self.hang_up()  # Later writes must not queue behind one that may never be done.
                 raise
 
-    def touch(self) -> None:
+    def heartbeat(self) -> None:
         """A heartbeat that nobody waits for."""
         if self.conn.phase is Phase.ATTACHED:
             self._xid += 1

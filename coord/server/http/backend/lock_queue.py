@@ -167,7 +167,7 @@ class LockQueue:
     async def _wait_gone(self, name: str, wait_s: float) -> None:
         """Until something happens to a node of the line, or for a while."""
         path, changed = join(self._path, name), asyncio.Event()
-        self._caller.touch()
+        self._caller.heartbeat()
         watch = rq.Watch(path, int(StreamMode.PERSISTENT), False, None)
         watch_id, _ = await self._caller.listen(watch, lambda _push: changed.set())
         try:

@@ -32,7 +32,7 @@ LEASES_MAX: Final = 10_000
 IDLE_S: Final = 30.0
 """A shared caller that nobody has used for so long gives its session back."""
 UPKEEP_S: Final = 1.0
-TOUCH_S: Final = SESSION_TIMEOUT_MS / 1_000 / 4
+HEARTBEAT_S: Final = SESSION_TIMEOUT_MS / 1_000 / 4
 CLIENT: Final = "http"
 
 _Key = tuple[str, "tuple[Identity, ...]"]
@@ -51,7 +51,7 @@ class Callers:
         self._leases: dict[int, Caller] = {}
         self._own: set[Caller] = set()
         """Callers of one request each (watches), kept alive here."""
-        self._touched_s = 0.0
+        self._heartbeat_s = 0.0
 
     # --- choosing one ---------------------------------------------------------------------------
 
@@ -184,10 +184,10 @@ class Callers:
             elif not caller.users and caller.used_s + IDLE_S <= now_s:
                 del self._shared[key]
                 _give_up(caller)
-        if self._touched_s + TOUCH_S <= now_s:
-            self._touched_s = now_s
+        if self._heartbeat_s + HEARTBEAT_S <= now_s:
+            self._heartbeat_s = now_s
             for caller in (*self._shared.values(), *self._own):
-                caller.touch()
+                caller.heartbeat()
 
     def _make_room(self) -> None:
         """Give back the caller that has been idle longest."""

@@ -47,7 +47,7 @@ WAITING_MAX: Final = 8
 
 log = logging.getLogger(__name__)
 
-Touched = dict[str, dict[str, None]]
+Changed = dict[str, dict[str, None]]
 """Directory → names of its children that changed, in order."""
 
 
@@ -126,18 +126,18 @@ class Feed:
     def join_in_steps(self, listener: Listener, since: Token | None) -> Steps[None]:
         """Tell a page what it missed after ``since``, and from now on everything."""
         checks, began = ReadChecks(self._node), self._now()
-        touched = self._missed(since)
+        changed = self._missed(since)
         self._joining += 1
         try:
-            for path in listener.directories if touched else ():
-                yield from _prepare(self._node, checks, touched, path, listener.identities)
+            for path in listener.directories if changed else ():
+                yield from _prepare(self._node, checks, changed, path, listener.identities)
         finally:
             self._joining -= 1
         if self._now() != began:
             if not listener.is_current():
                 listener.end()
                 return
-            touched = self._missed(since)
+            changed = self._missed(since)
         if not self._listeners:
             self._told = self._now()
             self._pulse = b""
@@ -146,7 +146,7 @@ class Feed:
         listener.put(_message("open", now, {"revision": now.revision}))
         listener.put(_message("pulse", None, pulse_of(self._node)))
         if since is not None and since != now:
-            self._catch_up(listener, since, touched, checks)
+            self._catch_up(listener, since, changed, checks)
         if self._task is None:
             self._start()
 
@@ -169,20 +169,20 @@ class Feed:
     def _now(self) -> Token:
         return Token(self._node.event_history, self._node.reader.revision)
 
-    def _missed(self, since: Token | None) -> Touched | None:
+    def _missed(self, since: Token | None) -> Changed | None:
         now = self._now()
         if since is None or since.history != now.history or since.revision > now.revision:
             return None
         return gather(self._node.reader, since.revision)
 
     def _catch_up(
-        self, listener: Listener, since: Token, touched: Touched | None, checks: ReadChecks
+        self, listener: Listener, since: Token, changed: Changed | None, checks: ReadChecks
     ) -> None:
         now = self._now()
-        if touched is None or _acl_replaced(self._node.reader, checks, listener, since.revision):
+        if changed is None or _acl_replaced(self._node.reader, checks, listener, since.revision):
             listener.put(_reset(now))
         else:
-            message = _News(self._node.reader, checks, touched, now).message(listener)
+            message = _News(self._node.reader, checks, changed, now).message(listener)
             if message:
                 listener.put(message)
 
@@ -238,11 +238,11 @@ class Feed:
         listeners = tuple(self._listeners)
         news = None
         if now != told:
-            touched = None
+            changed = None
             if now.history == told.history:
-                touched = yield from gather_steps(self._node.reader, told.revision, now.revision)
+                changed = yield from gather_steps(self._node.reader, told.revision, now.revision)
             self._told = now
-            news = _News(self._node.reader, ReadChecks(self._node), touched, now)
+            news = _News(self._node.reader, ReadChecks(self._node), changed, now)
         pulse = self._next_pulse()
         for at, listener in enumerate(listeners):
             if at and not at % PAGES_A_STEP:
@@ -273,13 +273,13 @@ class Feed:
 def _prepare(
     node: NodeAccess,
     checks: ReadChecks,
-    touched: Touched | None,
+    changed: Changed | None,
     path: str,
     who: tuple[Identity, ...],
 ) -> Steps[None]:
     """Decide on the long ACLs of a directory and of its changed children."""
     yield from checks.prepare(path, who)
-    names = (touched or {}).get(path, ())
+    names = (changed or {}).get(path, ())
     if 0 < len(names) <= ENTRIES_MAX and checks.may_read(path, who):
         for name in names:
             if len(node.reader.packed_acl(join(path, name)) or b"") > UNPACED_BYTES_MAX:
@@ -300,7 +300,7 @@ def _acl_replaced(reader: TreeReader, checks: ReadChecks, listener: Listener, si
     )
 
 
-def gather(reader: TreeReader, since: int) -> Touched | None:
+def gather(reader: TreeReader, since: int) -> Changed | None:
     """What was touched after ``since``; None if that is too much or no longer known."""
     # In a single step, so that the limit on what a step reads applies to the whole.
     return to_end(gather_steps(reader, since, reader.revision, LOOK_MAX + 1))
@@ -308,13 +308,13 @@ def gather(reader: TreeReader, since: int) -> Touched | None:
 
 def gather_steps(
     reader: TreeReader, since: int, until: int, step: int = 0
-) -> Generator[None, None, Touched | None]:
+) -> Generator[None, None, Changed | None]:
     """What was touched after ``since`` and up to ``until``, perhaps a little more; None if that is
     too much or no longer known. ``step``: the changes in one step, by default LOOK_A_STEP.
 
     A creation or deletion touches the parent too: the parent's row shows how many children it has.
     """
-    touched: Touched = {}
+    changed: Changed = {}
     count, step = 0, step or LOOK_A_STEP
     while since < until:
         if until - since > LOOK_MAX - count:
@@ -326,23 +326,23 @@ def gather_steps(
                 if count > LOOK_MAX:
                     return None
                 since = change.revision
-                _touch(touched, change.path)
+                _add_change(changed, change.path)
                 if change.old is None or not change.exists:
-                    _touch(touched, parent_of(change.path))
+                    _add_change(changed, parent_of(change.path))
         except (CompactedError, LimitError):
             return None
         if count - before < step:  # Any later rows were read too, and have no changes.
             since = until
         yield
-    return touched
+    return changed
 
 
-def _touch(touched: Touched, path: str) -> None:
+def _add_change(changed: Changed, path: str) -> None:
     if path == ROOT:
-        touched.setdefault(ROOT, {})
+        changed.setdefault(ROOT, {})
     else:
         parent = parent_of(path)
-        touched.setdefault(parent, {})[path[len(parent) + (parent != ROOT) :]] = None
+        changed.setdefault(parent, {})[path[len(parent) + (parent != ROOT) :]] = None
 
 
 class _View(NamedTuple):
@@ -358,16 +358,16 @@ class _View(NamedTuple):
 
 
 class _News:
-    """One tick's news, encoded once for all pages that may hear the same. ``touched`` None: of
+    """One tick's news, encoded once for all pages that may hear the same. ``changed`` None: of
     everything."""
 
     def __init__(
-        self, reader: TreeReader, checks: ReadChecks, touched: Touched | None, now: Token
+        self, reader: TreeReader, checks: ReadChecks, changed: Changed | None, now: Token
     ) -> None:
         self._reader = reader
         self._checks = checks
         self._prepared: set[tuple[str, tuple[Identity, ...]]] = set()
-        self._touched = touched
+        self._changed = changed
         self._now = now
         self._encoded: dict[_View, str] = {}
         self._messages: dict[tuple[_View, ...], bytes] = {}
@@ -380,7 +380,7 @@ class _News:
         for path in listener.directories:
             if self._has(path) and (path, who) not in self._prepared:
                 self._prepared.add((path, who))
-                yield from _prepare(node, self._checks, self._touched, path, who)
+                yield from _prepare(node, self._checks, self._changed, path, who)
 
     def message(self, listener: Listener) -> bytes:
         """What this page is told of the directories that it follows; b"": nothing."""
@@ -403,10 +403,10 @@ class _News:
         return message
 
     def _has(self, path: str) -> bool:
-        return self._touched is None or path in self._touched
+        return self._changed is None or path in self._changed
 
     def _names(self, path: str) -> tuple[str, ...]:
-        return () if self._touched is None else tuple(self._touched[path])
+        return () if self._changed is None else tuple(self._changed[path])
 
     def _view(self, path: str, who: tuple[Identity, ...]) -> _View | None:
         """None: the caller may not list the directory, or anything that changed in it."""
@@ -418,7 +418,7 @@ class _News:
                 view = _View(path, tuple(protected))
             elif _may_list_ancestor(self._reader, path, who):
                 listed = tuple(it for it in names if _is_toward_grant(join(path, it), who))
-                if listed or self._touched is None:
+                if listed or self._changed is None:
                     view = _View(path, listed, is_partial=True)
             self._views[path, who] = view
         return self._views[path, who]
@@ -440,7 +440,7 @@ class _News:
             "stat": _stat(reader.stat(path)),
             "entries": [[name, _stat(reader.stat(join(path, name)))] for name in told],
             "names": names if is_many else view.protected,
-            "more": self._touched is None,
+            "more": self._changed is None,
             **({"partial": True} if view.is_partial else {}),
         }
 

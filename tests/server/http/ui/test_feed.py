@@ -219,7 +219,7 @@ async def test_of_much_news_of_one_directory_only_the_names_are_told(
     feed.close()
 
 
-async def test_a_tick_is_cut_into_steps(
+async def test_a_tick_is_split_into_steps(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever is written between them is told now or by the next tick, and nothing is lost."""

@@ -165,14 +165,14 @@ def test_rows_in_sight_are_read_again_when_they_were_named(page: Page) -> None:
       };
       const after = (isComplete, name) => {
         const d = make(isComplete);
-        d.touch(name);
+        d.markChanged(name);
         return d.isDoubtful(0, 2);
       };
       const told = make(true);
-      told.touch("c");
+      told.markChanged("c");
       told.update("c", { children: 1 });
       const gone = make(true);
-      gone.touch("c");
+      gone.markChanged("c");
       gone.reconcile(undefined, [{ name: "a", stat: {} }, { name: "e", stat: {} }], 8, false);
       return [
         after(true, "c"), after(true, "k"), after(true, "d"), after(false, "z"),

@@ -29,7 +29,7 @@ export class Directory {
     this.isStale = false;
     this.looked = null;
     /** Names of which it is known that they have changed, and not how. */
-    this.touched = new Set();
+    this.changed = new Set();
   }
 
   doubt() {
@@ -38,8 +38,8 @@ export class Directory {
   }
 
   /** News of one child: it has changed. */
-  touch(name) {
-    if (find(this.names, name) >= 0) this.touched.add(name);
+  markChanged(name) {
+    if (find(this.names, name) >= 0) this.changed.add(name);
     else if (this.isInPrefix(name)) this.doubt();
   }
 
@@ -51,7 +51,7 @@ export class Directory {
   /** Whether any of these rows may be out of date, or was read without its stat. */
   isDoubtful(first, last) {
     if (this.isStale && !this.hasLooked(first, last)) return true;
-    return this.isUnread(first, last) || this.namesOf(first, last).some((name) => this.touched.has(name));
+    return this.isUnread(first, last) || this.namesOf(first, last).some((name) => this.changed.has(name));
   }
 
   /** Whether any of these rows has never been read, or not since the directory became doubtful. */
@@ -76,7 +76,7 @@ export class Directory {
   keep(name, stat) {
     this.insert(name);
     this.stats.set(name, stat);
-    this.touched.delete(name);
+    this.changed.delete(name);
   }
 
   get knownRows() {
@@ -118,7 +118,7 @@ export class Directory {
     const at = find(this.names, name);
     if (at >= 0) this.names.splice(at, 1);
     this.stats.delete(name);
-    this.touched.delete(name);
+    this.changed.delete(name);
     this.open.delete(name);
   }
 

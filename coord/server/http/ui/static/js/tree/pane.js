@@ -164,7 +164,7 @@ export class TreePane {
     }
     // Above a user's grants, the stat also counts children that are not listed.
     if (!partial) directory.total = stat.children;
-    for (const name of names) directory.touch(name);
+    for (const name of names) directory.markChanged(name);
     if (more) directory.doubt();
     if (more || names.length) this.lookAgain();
   }

@@ -13,11 +13,11 @@ export function shown(bytes, looked, form) {
   if (form === "hex") return hexView(bytes);
   const text = looked[form];
   if (text === null) return h("p.value.nothing", {}, missing(form));
-  const cut = text.length > TEXT_MAX ? text.slice(0, TEXT_MAX) : text;
-  const isColoured = form !== "text" && cut.length <= COLOURED_MAX;
-  const body = isColoured ? coloured(cut) : cut;
+  const shortened = text.length > TEXT_MAX ? text.slice(0, TEXT_MAX) : text;
+  const isColoured = form !== "text" && shortened.length <= COLOURED_MAX;
+  const body = isColoured ? coloured(shortened) : shortened;
   const rest =
-    cut === text
+    shortened === text
       ? null
       : h(
           "p.nothing.muted",
