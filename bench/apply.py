@@ -73,7 +73,7 @@ class Bench:
         return STAMP + commands.encode_write(request, session, 1, seq, seq - 1, None)
 
     def apply(self, payloads: list[bytes]) -> None:
-        """One batch, and the fold that may then be due."""
+        """One batch, and the flush that may then be due."""
         first = Index(self.machine.applied_index + 1)
         self.machine.apply([LogSlice(first, Term(1), EntryKind.NORMAL, payloads)])
         if self.machine.must_fold:

@@ -587,7 +587,7 @@ class Client:
         )
 
     async def _commit(self, multi: rq.Multi, timeout_s: float | None, *, bounded: bool) -> Reply:
-        """The first attempt is submitted at once, so that it keeps its place among the requests."""
+        """The first attempt is submitted at once, to keep its position among the requests."""
         if not any(isinstance(operation, Put) for operation in multi.operations):
             return await self._call(multi, Kind.WRITE, timeout_s, bounded=bounded)
         deadline_ms = self._deadline_ms(timeout_s)

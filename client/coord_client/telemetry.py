@@ -4,7 +4,7 @@ Only names, paths, times and error classes are recorded. Error messages can quot
 
 By OpenTelemetry's conventions, an error that the library handles is not a failure. The client's own
 operations declare such errors with :class:`handling`. Recipes and caches are built on them, and are
-recognized by their place on the stack.
+recognized by their position on the stack.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """How the process writes its log: one line per event to stderr, for people or for machines.
 
-The product logs through the standard library with facts as ``extra``; here they become
+The product logs through the standard library with fields as ``extra``; here they become
 ``key=value`` pairs or JSON members. (A logging library would cost 100 ms of every start.)
 """
 
@@ -58,7 +58,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class ConsoleFormatter(logging.Formatter):
-    """Time, level, node, event, facts; coloured on a terminal."""
+    """Time, level, node, event, fields; coloured on a terminal."""
 
     def __init__(self, node: int, *, colour: bool) -> None:
         super().__init__()

@@ -27,7 +27,7 @@ def make_responder(config: Config, node: Node, listener: ClientListener) -> Word
 
 
 def make_collector(config: Config, node: Node, listener: ClientListener) -> Collector:
-    """The source of the facts for the words and the AdminServer commands."""
+    """The source of the values for the words and the AdminServer commands."""
     return Collector(node, listener, version_line(), config.node.dir, settings_of(config))
 
 

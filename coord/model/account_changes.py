@@ -344,7 +344,7 @@ def _create_token(accounts: Accounts, change: Change) -> Iterable[Edit]:
 
 
 def _room_for_token(accounts: Accounts, now_ms: int) -> list[Edit]:
-    """An expired token is deleted only when its place is needed, because the clock may be wrong."""
+    """An expired token is deleted only when its slot is needed, because the clock may be wrong."""
     if len(accounts.tokens) < RECORDS_MAX:
         return []
     expiries = [(it.expires_ms, key) for key, it in accounts.tokens.items() if it.expires_ms]

@@ -71,7 +71,7 @@ SECRET_BYTES: Final = 16
 
 # --- history ------------------------------------------------------------------------------------
 JOURNAL_BLOCK_ENTRIES: Final = 64
-"""Entries per journal record, aligned by index, so that every replica cuts at the same place."""
+"""Entries per journal record, aligned by index, so that every replica splits at the same index."""
 SESSION_FOLD_ENTRIES: Final = 1_024
 """Session rows are written at multiples of this index; the journal covers what came after."""
 DIGEST_SAMPLE_ENTRIES: Final = 4_096

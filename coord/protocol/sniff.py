@@ -31,7 +31,7 @@ SNIFF_TIMEOUT_MS: Final = 5_000
 
 
 class Front(Enum):
-    """Which front door a connection has knocked at."""
+    """The protocol that a connection speaks."""
 
     UNDECIDED = "undecided"
     """Too few bytes yet: keep them, and ask again with more."""

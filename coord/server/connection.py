@@ -95,7 +95,7 @@ class ClientConnection(asyncio.Protocol):
         self._newcomers.add(self)
 
     def data_received(self, data: bytes) -> None:
-        """Requests, in whatever pieces the network cut them."""
+        """Requests, in whatever pieces the network delivered them."""
         codec = self._codec
         if codec is None:
             self._recognise(data)

@@ -40,8 +40,8 @@ class Op:
     ``process`` does one thing at a time. ``f``: what it does, in the words of the workload;
     ``key``: to what (histories fall apart by key); ``value``: with which argument. Times are
     nanoseconds of one monotonic clock; ``complete_ns`` is NEVER only if ``outcome`` is INFO.
-    ``result`` is meaningful if ``outcome`` is OK. ``revision``: the place in the service's order
-    that the answer named, or UNKNOWN_REVISION. ``id``: its place among the operations.
+    ``result`` is meaningful if ``outcome`` is OK. ``revision``: the rank in the service's order
+    that the answer named, or UNKNOWN_REVISION. ``id``: its position among the operations.
     """
 
     process: int | str

@@ -116,7 +116,7 @@ def fault_line(fault: Fault) -> str:
 
 
 def log_line(batch: LogBatch) -> str:
-    """A run of log entries."""
+    """A batch of log entries."""
     payloads = [base64.b64encode(payload).decode("ascii") for payload in batch.payloads]
     return _compact({"log": [batch.node, batch.first, batch.term, batch.kind, payloads]})
 

@@ -18,7 +18,7 @@ now_ns: Final = time.monotonic_ns
 
 
 class Answer(NamedTuple):
-    """What a successful operation returned, and its place in the service's order if it said so."""
+    """What a successful operation returned, and its rank in the service's order if it said so."""
 
     result: Json = None
     revision: int = UNKNOWN_REVISION

@@ -1,4 +1,4 @@
-"""Log lines: one per event, facts beside the message, for people and for machines."""
+"""Log lines: one per event, fields beside the message, for people and for machines."""
 
 from __future__ import annotations
 

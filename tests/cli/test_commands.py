@@ -477,7 +477,7 @@ def test_why_session_tells_the_story() -> None:
 
 
 def test_why_session_of_an_open_one() -> None:
-    """An open session is said to be open, with its particulars; a long list is cut."""
+    """An open session is said to be open, with its particulars; a long list is truncated."""
     client = FakeClient()
     owned = [f"/e/{k}" for k in range(12)]
     client.story = {"state": "open", "timeout_ms": 10_000, "here": True}

@@ -63,7 +63,7 @@ async def test_other_data_is_refused(cluster: FakeCluster) -> None:
 @in_virtual_time
 async def test_latecomer_is_seen_by_the_next_contender(cluster: FakeCluster) -> None:
     """A path that is ours already: a foreign node that appears stops whoever asks next, and the
-    refused contender leaves the line."""
+    refused contender leaves the queue."""
     async with client_of(cluster) as one, client_of(cluster) as two, Lock(one, "/x"):
         queue = await one.children("/x")
         await two.create(f"/x/{KAZOO}")
@@ -75,7 +75,7 @@ async def test_latecomer_is_seen_by_the_next_contender(cluster: FakeCluster) -> 
 
 @in_virtual_time
 async def test_waiting_contender_is_stopped(cluster: FakeCluster) -> None:
-    """It stood in line before the foreign node came: when its turn comes it is not granted."""
+    """It was in the queue before the foreign node came: when its turn comes it is not granted."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())

@@ -190,7 +190,7 @@ async def test_record_deleted_by_force_ends_the_hold(cluster: FakeCluster) -> No
 
 @in_virtual_time
 async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: FakeCluster) -> None:
-    """If the holder's contender is deleted, the next in line still waits for the record to go."""
+    """If the holder's contender is deleted, the next contender still waits for the record to go."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -208,7 +208,7 @@ async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: Fake
 async def test_contender_deleted_right_before_the_grant_is_not_granted(
     cluster: FakeCluster,
 ) -> None:
-    """The grant checks the contender in the same transaction; the program stands in line again."""
+    """The grant checks the contender in the same transaction; the program queues again."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
             waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
@@ -255,7 +255,7 @@ async def test_overwritten_record_ends_the_hold(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: FakeCluster) -> None:
-    """A holder that returns after its record and place were removed by hand deletes nothing."""
+    """A holder that returns after its record and contender were removed by hand deletes nothing."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -329,7 +329,7 @@ async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
 
 @in_virtual_time
 async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: FakeCluster) -> None:
-    """However much waits in the client: what it holds is released, and so is a place in line."""
+    """However much waits in the client: what it holds is released, and it leaves every queue."""
     async with client_of(cluster, waiting_max=10) as client:
         member = await Group(client, "/g").join("one")
         hold = await Lock(client, "/x").acquire()
@@ -382,7 +382,7 @@ async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster: FakeC
 async def test_session_that_ends_during_the_grant_means_a_new_contender(
     cluster: FakeCluster,
 ) -> None:
-    """The grant is lost with its session; the program stands in line again and is granted."""
+    """The grant is lost with its session; the program queues again and is granted."""
     async with client_of(cluster) as client:
         first = client.session_id
         cluster.before_multi = lambda: cluster.expire_silently(first)
@@ -396,7 +396,7 @@ async def test_session_that_ends_during_the_grant_means_a_new_contender(
 async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
     cluster: FakeCluster,
 ) -> None:
-    """The old contender is never taken for a new one: a new session gets a new place."""
+    """The old contender is never taken for a new one: a new session creates its own."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
@@ -505,7 +505,7 @@ async def test_cancelled_acquire_leaves_nothing_behind(
 
 @in_virtual_time
 async def test_acquire_in_time_or_not_at_all(cluster: FakeCluster) -> None:
-    """A timeout gives the place up; acquire_nowait does not wait at all."""
+    """A timeout leaves the queue; acquire_nowait does not wait at all."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/x"):
             with pytest.raises(OperationTimeoutError) as error:

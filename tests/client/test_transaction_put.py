@@ -207,7 +207,7 @@ async def test_timeout_covers_all_attempts(cluster):
 
 @in_virtual_time
 async def test_later_request_does_not_overtake(cluster):
-    """A put of an existing znode keeps its place among pipelined requests."""
+    """A put of an existing znode keeps its position among pipelined requests."""
     async with client_of(cluster) as client:
         await client.create("/a")
         await asyncio.gather(client.transaction().put("/a", b"1").commit(), client.set("/a", b"2"))

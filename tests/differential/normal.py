@@ -144,7 +144,7 @@ def _part(step: Step, kind: int, error: int, body: Any) -> list[Any]:
 
 
 def _ranks(play: Play) -> dict[int, int]:
-    """Zxid → its place among those of successful writes and of Stats, from 1; 0 stays."""
+    """Zxid → its position among those of successful writes and of Stats, from 1; 0 stays."""
     seen = {zxid for outcome in play.outcomes for zxid in _zxids(outcome)}
     return {zxid: rank for rank, zxid in enumerate(sorted(seen - {0}), 1)} | {0: 0}
 

@@ -294,7 +294,7 @@ class _Drawing:
         return {"path": self._lasting(session, path) or f"{ROOT}/unwatched{session}", "mode": mode}
 
     def _lasting(self, session: int, path: str | None) -> str | None:
-        """The path if a lasting watch may go there: 3.8 has room for one mode in each place."""
+        """The path if a lasting watch may go there: 3.8 has room for one mode at each path."""
         if path is None or (session, path) in self._world.one_shot | self._world.lasting:
             return None
         self._world.lasting.add((session, path))

@@ -26,7 +26,7 @@ CONNECTION_STEPS: Final = frozenset({"reattach", "reattachWrong", "reattachEnded
 WRITES: Final = frozenset(
     {"create", "create2", "createContainer", "createTTL", "delete", "setData", "setACL", "multi"}
 )
-"""Requests that take a place in the log when they succeed. ``close`` is one more."""
+"""Requests that take an entry in the log when they succeed. ``close`` is one more."""
 
 
 class Step(NamedTuple):

@@ -1,6 +1,6 @@
 """A synchronous ZooKeeper client of few lines, which hides nothing that the server said.
 
-One connection, one request in flight unless the caller says otherwise; events keep their place
+One connection, one request in flight unless the caller says otherwise; events keep their order
 between the replies. It shares no code with ``coord.protocol``: a misreading there must not be
 repeated here.
 """

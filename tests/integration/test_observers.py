@@ -73,7 +73,7 @@ async def test_an_observer_serves_clients_and_votes_only_on_request(make_cluster
         await client.create("/bulk")
         for _ in range(80):  # more than the leader sends without an acknowledgement
             await client.set("/bulk", b"")
-        for _ in range(2):  # the log is cut at the older of two snapshots
+        for _ in range(2):  # the log is compacted at the older of two snapshots
             last = await client.set("/bulk", b"last")
             await asyncio.gather(*(snapshot(cluster[node], last.mzxid) for node in (1, 2, 3)))
     for node in (1, 2, 3):

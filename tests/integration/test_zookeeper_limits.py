@@ -1,4 +1,4 @@
-"""What a ZooKeeper client meets at each limit of the door, and that it survives it: kazoo, against
+"""What a ZooKeeper client meets at each connection limit, and that it survives it: kazoo, against
 a node that is configured tightly."""
 
 from __future__ import annotations

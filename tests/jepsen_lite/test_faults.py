@@ -44,7 +44,7 @@ class FakeNode:
 
 
 class FakeCluster(Cluster):
-    """Names and weather, without processes."""
+    """Names and a network state, without processes."""
 
     name = "fake"
     abilities = frozenset({Ability.PATHS, Ability.FRAMES, Ability.SLOWNESS, Ability.PACKETS})

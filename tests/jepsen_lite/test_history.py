@@ -127,5 +127,5 @@ def test_bytes_survive_as_text(data: bytes) -> None:
 
 
 def test_entries_are_numbered() -> None:
-    """Runs of the log fall apart into entries with their indexes."""
+    """Batches of the log fall apart into entries with their indexes."""
     assert list(entries(_sample().log)) == [(7, 2, 0, b"\x00a"), (8, 2, 0, b"b")]

@@ -1,4 +1,4 @@
-"""The proxy does to a connection what the weather says, and nothing else."""
+"""The proxy does to a connection what the network state says, and nothing else."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ async def test_a_narrow_way_takes_its_time() -> None:
 async def test_whole_frames_are_lost_doubled_and_overtaken(
     conditions: Conditions, counted: str, least: int, most: int
 ) -> None:
-    """What arrives consists of frames that were sent, however the bytes were cut up."""
+    """What arrives consists of frames that were sent, however the bytes were split."""
     async with world(every) as it:
         path = it.network.path(*THERE)
         it.network.lay("test", {THERE: conditions})
@@ -232,7 +232,7 @@ async def test_a_frame_that_comes_after_the_end_is_lost() -> None:
 
 
 async def test_frames_that_may_not_be_altered_are_not() -> None:
-    """A link's own business arrives whatever the weather is."""
+    """A link's own business arrives whatever the conditions are."""
     async with world(lambda body: body.startswith(b"batch")) as it:
         it.network.lay("test", {THERE: Conditions(drop=1.0)})
         _, writer = await it.dial()

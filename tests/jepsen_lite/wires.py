@@ -80,7 +80,7 @@ class World:
 
 @asynccontextmanager
 async def world(framing: Framing | None = None) -> AsyncIterator[World]:
-    """A server, a proxy before it, and clear weather."""
+    """A server, a proxy before it, and a network without faults."""
     server, network = Server(), NetworkState()
     listening = await asyncio.start_server(server.serve, HOST, 0)
     target = listening.sockets[0].getsockname()

@@ -12,7 +12,7 @@ from coord.protocol.framing import LENGTH, FrameSplitter, frame
 
 @given(st.lists(st.binary(max_size=300), max_size=12), st.data())
 def test_pieces_do_not_matter(payloads: list[bytes], data: st.DataObject) -> None:
-    """Any cutting of a stream of frames gives back the payloads, in order."""
+    """Any splitting of a stream of frames gives back the payloads, in order."""
     stream = b"".join(map(frame, payloads))
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=10)))
     splitter = FrameSplitter()

@@ -29,7 +29,7 @@ SETTINGS = SettingsInfo(
 
 
 class Office:
-    """A node on its own, and a desk that answers about it."""
+    """A node on its own, and a responder that answers about it."""
 
     def __init__(self, directory: Path, allowed: str | None = None, **settings: Any) -> None:
         self.single = Single(**settings)

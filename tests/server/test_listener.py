@@ -117,7 +117,7 @@ async def test_clients_are_counted_in_and_out(front: Front) -> None:
 
 @pytest.mark.parametrize("limits", [(2, 10), (10, 2)], ids=["in-all", "per-address"])
 async def test_one_connection_too_many_is_closed(limits: tuple[int, int]) -> None:
-    """Those within the limit are not disturbed, and a place that is freed can be taken."""
+    """Those within the limit are not disturbed, and a slot that is freed can be taken."""
     front = Front(*limits)
     await front.start()
     first, second = await front.client(), await front.client()

@@ -1,4 +1,4 @@
-"""One port, three front doors: which one a connection's first bytes open."""
+"""One port, three protocols: which one a connection's first bytes select."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ class House:
 
 @pytest.fixture
 async def house() -> AsyncIterator[House]:
-    """All doors."""
+    """All protocols."""
     made = House()
     await made.start()
     yield made
@@ -112,7 +112,7 @@ async def test_the_native_hello_selects_the_native_protocol(house: House) -> Non
 
 @pytest.mark.parametrize("cut", [1, 4, 20])
 async def test_a_zookeeper_handshake_selects_its_protocol(house: House, cut: int) -> None:
-    """However it is cut; the requests behind it come through the same codec."""
+    """However it is split; the requests behind it come through the same codec."""
     stream = jute.handshake() + jute.request(1, 11, b"")
     reader, writer = await house.says(stream[:cut], stream[cut:])
 

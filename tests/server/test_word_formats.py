@@ -1,4 +1,4 @@
-"""The text of each word for given facts, to the byte: programs read it."""
+"""The text of each word for given values, to the byte: programs read it."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ def ephemeral(path: str) -> rq.Create:
 
 
 def test_every_word_has_an_answer(office: Office) -> None:
-    """What is taken for a word at the door is one at the desk."""
+    """The responder answers whatever the listener takes for a word."""
     assert {word.encode() for word in {*ALWAYS, *WHILE_SERVING}} == FOUR_LETTER_WORDS
     for word in FOUR_LETTER_WORDS:
         assert office.responder.answer(word)

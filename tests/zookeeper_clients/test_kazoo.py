@@ -204,7 +204,7 @@ def test_watching_recipes_see_changes_made_while_disconnected(
 
 
 def test_a_transaction_takes_effect_as_a_whole(zk: Any) -> None:
-    """Creates, set, check and delete in one, each result in its place."""
+    """Creates, set, check and delete in one, each result in its position."""
     zk.create("/t", b"")
     transaction = zk.transaction()
     transaction.create("/t/a", b"1")

@@ -300,7 +300,7 @@ class Membership:
             if error.results[0] == OK:
                 raise
             if self._stat is stat:
-                self._stat = None  # The znode was deleted, as the keeper is about to learn.
+                self._stat = None  # The znode was deleted, as the rejoining task is about to learn.
         self._told = data
 
     async def leave(self, timeout_s: float | None = None) -> None:

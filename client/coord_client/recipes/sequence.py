@@ -161,9 +161,9 @@ async def contenders_of(client: Client, path: str) -> list[bytes]:
 
 
 class QueueEntry:
-    """One place in line.
+    """One contender in the queue of a lock or election.
 
-    Whatever happens to the task that stands here, :meth:`leave_soon` removes every trace: it waits
+    Whatever happens to the task that waits here, :meth:`leave_soon` removes every trace: it waits
     for a create or grant in flight, through reconnects, and undoes it. (If the session ends first,
     the service has undone it.)
     """

@@ -173,7 +173,7 @@ class Job(Hold):
             self._queue.client.clean_up(self.release())
 
     async def release(self, timeout_s: float | None = None) -> None:
-        """Return the item to its place in the queue at once; see :meth:`Hold.release`."""
+        """Return the item to its position in the queue at once; see :meth:`Hold.release`."""
         check_loop(self._loop)
         self._is_settled = True
         await super().release(timeout_s)

@@ -53,7 +53,7 @@ class Election:
         return f"path {self.path}"
 
     def can_become(self, other: Election) -> bool:
-        """Whether a candidate can change to ``other`` and keep its place."""
+        """Whether a candidate can change to ``other`` and keep its position."""
         fixed = ("path", "identity", "session_timeout_s")
         return all(getattr(self, name) == getattr(other, name) for name in fixed)
 

@@ -73,7 +73,7 @@ class CreateRecord:
 
     def request(self, mode: CreateMode) -> rq.Create:
         """The request. What makes the final path invalid must be found after what is wrong with
-        the parent, so such a path is passed on as one that the tree refuses at that place."""
+        the parent, so such a path is passed on as one that the tree refuses at that position."""
         if self.path is None:
             raise ProtocolError("expected a path, got null")
         parent = _parent(self.path)

@@ -1,4 +1,4 @@
-"""ZooKeeper's AdminServer commands: the facts of the four-letter words under its JSON keys."""
+"""ZooKeeper's AdminServer commands: the values of the four-letter words under its JSON keys."""
 
 from __future__ import annotations
 

@@ -201,7 +201,7 @@ class Collector:
     # --- connections, sessions, watches ---------------------------------------------------------
 
     def clients(self, *, brief: bool) -> ClientsInfo:
-        """For ``stat`` (brief: without the facts of the session) and ``cons``."""
+        """For ``stat`` (brief: without the session's details) and ``cons``."""
         connections = self._node.gateway.connections
         listed = tuple([_info_of(conn, brief) for conn in islice(connections, LISTED_MAX)])
         return ClientsInfo(listed, len(connections) - len(listed))

@@ -1,4 +1,4 @@
-"""Words that list sessions, connections and watches: facts in, text out, in ZooKeeper's format.
+"""Words that list sessions, connections and watches: values in, text out, in ZooKeeper's format.
 
 A listing ends after LISTING_BYTES_MAX and says how much it left out: a node with 200,000 watches
 must not build an answer of 20 MB while its clients wait. ``collect`` bounds what is read for one.

@@ -1,4 +1,4 @@
-"""Words about one server as a whole: facts in, text out, in ZooKeeper 3.8's format.
+"""Words about one server as a whole: values in, text out, in ZooKeeper 3.8's format.
 
 Programs read these lines: a label, a separator or a line end is not ours to improve.
 """

@@ -17,7 +17,7 @@ NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\
 
 Format = Callable[[], str]
 Answer = Callable[["Collector"], str | Format]
-"""A listing collects its facts and leaves formatting them for a second step."""
+"""A listing collects its values and leaves formatting them for a second step."""
 
 
 class WordResponder:

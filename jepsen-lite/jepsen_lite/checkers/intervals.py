@@ -15,14 +15,14 @@ P = TypeVar("P", bound=Any)
 
 
 class Ranked(NamedTuple):
-    """An operation and its place in an order that is claimed or derived. Places compare."""
+    """An operation and its rank in an order that is claimed or derived. Ranks compare."""
 
     rank: Any
     op: Op
 
 
 class Backwards(NamedTuple):
-    """``later`` began after ``earlier`` was over, and has the smaller place."""
+    """``later`` began after ``earlier`` was over, and has the smaller rank."""
 
     later: Ranked
     earlier: Ranked
@@ -30,7 +30,7 @@ class Backwards(NamedTuple):
 
 def newest_before(ended: Iterable[Ranked], asked: Iterable[Op]) -> list[tuple[Op, Ranked | None]]:
     """For each of ``asked``, by begin: of those over before it began, one with the greatest
-    place. O(n log n)."""
+    rank. O(n log n)."""
     done = sorted(ended, key=lambda ranked: ranked.op.end_ns)
     ends = [ranked.op.end_ns for ranked in done]
     found: list[tuple[Op, Ranked | None]] = []
@@ -47,7 +47,7 @@ def newest_before(ended: Iterable[Ranked], asked: Iterable[Op]) -> list[tuple[Op
 
 def oldest_after(begun: Iterable[Ranked], asked: Iterable[Op]) -> dict[int, Ranked | None]:
     """For each of ``asked``, by id: of those that began after it was over, one with the smallest
-    place."""
+    rank."""
     rest = sorted(begun, key=lambda ranked: ranked.op.invoke_ns)
     found: dict[int, Ranked | None] = {}
     oldest: Ranked | None = None
@@ -61,7 +61,7 @@ def oldest_after(begun: Iterable[Ranked], asked: Iterable[Op]) -> dict[int, Rank
 
 
 def backwards(ranked: Iterable[Ranked]) -> list[Backwards]:
-    """Every operation whose place is smaller than that of one that was over before it began."""
+    """Every operation whose rank is smaller than that of one that was over before it began."""
     every = list(ranked)
     ranks = {one.op.id: one for one in every}
     found = []

@@ -80,7 +80,7 @@ class Search:
         return has_effect and guesses & before == before
 
     def _link(self) -> None:
-        """Places 1 … 2n: call ``at`` is place ``2 at + 1``, its return the next one; 0 is the
+        """Positions 1 … 2n: call ``at`` has ``2 at + 1``, its return the next one; 0 is the
         head, 2n + 1 the end. ``after`` and ``before`` link what is not lifted, by time."""
         events = []
         for at, (op, _) in enumerate(self._calls):

@@ -346,7 +346,7 @@ def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
 
 
 def _check_session_order(findings: _Findings, calls: list[Call]) -> None:
-    """In a session, revisions never fall, local reads included. What was sent again has its place
+    """In a session, revisions never fall, local reads included. What was sent again has its rank
     where it was sent last, which nobody recorded."""
     last: dict[int, Call] = {}
     for call in sorted(calls, key=lambda call: call.invoke_ns):

@@ -1,4 +1,4 @@
-"""Registers with versions: each answer names its place in the chain of writes. O(n log n).
+"""Registers with versions: each answer names its rank in the chain of writes. O(n log n).
 
 A node's version counts its writes, so there is no order to search for. The chain is laid out (one
 maker and one value for each version, no gaps that unanswered writes could not fill), then compared
@@ -270,7 +270,7 @@ def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
 
 
 def _ranked(chain: _Chain) -> list[Ranked]:
-    """Every operation with its place: a write before the reads of what it wrote."""
+    """Every operation with its rank: a write before the reads of what it wrote."""
     return [Ranked((*version, 0), op) for version, op in chain.makers.items()] + [
         Ranked((*version, 1), op) for version, op in chain.reads
     ]
@@ -300,7 +300,7 @@ def _stale(op: Op, rank: tuple[int, int, int], before: Ranked) -> str:
 
 def _check_refused(judgement: Judgement, chain: _Chain, ranked: list[Ranked]) -> None:
     """A compare that failed did so at a version other than the expected one. Each takes the
-    first place left to it: after what was over before, refusals included."""
+    first rank left to it: after what was over before, refusals included."""
     after = oldest_after(ranked, chain.refused)
     top = max(chain.values, default=(0, 0))
     first = min(chain.values, default=top)[0]

@@ -106,7 +106,7 @@ def _conflicts(clusters: list[_Cluster]) -> Iterator[tuple[_Cluster, _Cluster]]:
     """Pairs of which neither value can have come first."""
     forward = sorted((c for c in clusters if c.is_forward), key=lambda c: c.ends_ns)
     longest: list[_Cluster] = []
-    """Of the forward ones up to each place, the one that was present longest."""
+    """Of the forward ones up to each position, the one that was present longest."""
     for cluster in forward:
         if longest and cluster.ends_ns < longest[-1].begins_ns:
             yield cluster, longest[-1]

@@ -145,7 +145,7 @@ class _Waiting:
 
 
 class RecordedSession(Session):
-    """The library's session machine, with a witness before and after everything that it does."""
+    """The library's session machine, observed before and after everything that it does."""
 
     def __init__(
         self,

@@ -23,7 +23,7 @@ from jepsen_lite.clusters.proxy import Proxy
 
 READY_WITHIN_S: Final = 60.0
 SETTINGS: Final[Mapping[str, str]] = {
-    # Snapshots, installs and cut logs should be everyday events within a minute.
+    # Snapshots, installs and log compactions should be everyday events within a minute.
     "storage.snapshot_log_bytes": "256KiB",
     "storage.log_entries_kept": "2000",
     "storage.map_bytes": "1GiB",

@@ -1,4 +1,4 @@
-"""The weather as the kernel makes it: rules of iptables in each node's own namespace.
+"""Network faults made by the kernel: rules of iptables in each node's own namespace.
 
 What comes from another node, or from clients, is counted and dropped where it arrives; what goes
 to clients, where it leaves. TCP then does what it does: it sends again, and gives up in its time.

@@ -1,4 +1,4 @@
-"""One direction of a proxied connection: what the weather does to bytes and to whole frames."""
+"""One direction of a proxied connection: what its conditions do to bytes and to whole frames."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ Framing = Callable[[bytes], bool]
 
 
 class Frames:
-    """Cuts a stream into frames (with their length) and keeps what is incomplete."""
+    """Splits a stream into frames (with their length) and keeps what is incomplete."""
 
     def __init__(self) -> None:
         self._rest = b""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Frames completed by ``data``. A length that cannot be one ends the cutting: what is
+        """Frames completed by ``data``. A length that cannot be one ends the framing: what is
         here is given as it is."""
         data = self._rest + data
         frames: list[bytes] = []

@@ -1,4 +1,4 @@
-"""A TCP proxy that stands on one way between two names and does what the weather says.
+"""A TCP proxy that stands on one way between two names and applies the network state.
 
 It is what a network does to TCP, in user space and without privileges: what is sent over a cut
 path waits and arrives late if the path heals soon; after GIVE_UP_S both ends see their connection
@@ -134,7 +134,7 @@ class Connection:
         return self._forward.path.conditions.is_cut or self._backward.path.conditions.is_cut
 
     def _watch(self) -> None:
-        """The weather may have changed: who waits for a cut path too long is told."""
+        """The conditions may have changed: who waits for a cut path too long is told."""
         if self._is_cut:
             self._passable.clear()
             if self._give_up is None:

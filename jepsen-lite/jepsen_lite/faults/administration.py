@@ -84,7 +84,7 @@ class Transfer(_Again):
 
 
 class Snapshot(_Again):
-    """Snapshots are taken, and the log is cut."""
+    """Snapshots are taken, and the log is compacted."""
 
     name = "snapshot"
     summary = "take a snapshot every 0.5 s, on each server in turn"

@@ -370,7 +370,7 @@ class Tree:
 
 
 class _Undo:
-    """What a transaction touches, as it was before."""
+    """What a transaction changes, as it was before."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -378,7 +378,7 @@ class _Undo:
         self._owned = {session: dict(paths) for session, paths in tree.owned.items()}
 
     def remember(self, path: str) -> None:
-        """An operation is about to touch this path and its parent."""
+        """An operation is about to change this path and its parent."""
         for changed in (path, parent_path(path)):
             if changed not in self._nodes:
                 node = self._tree.nodes.get(changed)

@@ -20,7 +20,7 @@ READS_AT_ONCE = 64
 
 
 class _Below(Workload):
-    """A home for some keys."""
+    """A parent znode for some keys."""
 
     active: ClassVar[int] = 3
     uses: ClassVar[int] = 300

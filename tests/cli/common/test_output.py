@@ -90,7 +90,7 @@ def test_stat_has_every_field() -> None:
 def test_table_on_a_terminal_shortens_nothing(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A narrow terminal wraps a long line itself; an address is never cut."""
+    """A narrow terminal wraps a long line itself; an address is never truncated."""
     monkeypatch.setenv("COLUMNS", "20")
     table = output.Table(("node", "address"))
     table.add(1, "a-rather-long-host-name.example:2181")

@@ -186,7 +186,7 @@ def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
 
 
 def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> None:
-    """Interrupted before it holds: the command never runs, its place in line is given up."""
+    """Interrupted before it holds: the command never runs, and it leaves the queue."""
     service.holder_first = "/job"
     service.started.touch()
     service.meanwhile = lambda _cluster, _client: os.kill(os.getpid(), signal.SIGINT)

@@ -93,7 +93,7 @@ def test_any_screen_size_works(size):
 
 
 def test_the_longest_role_is_shown_whole():
-    """It was cut to "pre-candi". The other columns stay in place."""
+    """It was truncated to "pre-candi". The other columns stay in place."""
     now = [_later(1), report(2, status_of(2, role="pre-candidate"))]
 
     rows = [it.text for it in lines_of(frame_of([report(1), report(2)], now, NOW_MS))[3:6]]

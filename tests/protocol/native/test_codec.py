@@ -62,7 +62,7 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
 
 
 def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
-    """What a new codec makes of ``stream`` cut there; and whether it closed the connection."""
+    """What a new codec makes of ``stream`` split there; and whether it closed the connection."""
     codec = NativeCodec()
     found: list[Decoded] = []
     for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
@@ -227,7 +227,7 @@ def test_the_largest_frame_is_read() -> None:
 
 @given(st.lists(near_requests, min_size=1, max_size=6), st.data())
 def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> None:
-    """Requests, good and bad, are the same however the network cuts their bytes."""
+    """Requests, good and bad, are the same however the network splits their bytes."""
     stream = OPENING + b"".join(packed(xid, *body) for xid, body in enumerate(bodies, 1))
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
     whole = fed(stream, [])
@@ -275,7 +275,7 @@ def test_random_bytes(noise: bytes, hello: bool) -> None:
     st.lists(st.tuples(st.integers(0, 10**6), st.integers(0, 255)), min_size=1, max_size=4),
 )
 def test_mutated_frames(chosen: list[rq.Request], mutations: list[tuple[int, int]]) -> None:
-    """A valid stream with some bytes changed does no more than random bytes do, cut or whole."""
+    """A valid stream with some bytes changed does no more than random bytes do, split or whole."""
     stream = bytearray(OPENING)
     for xid, request in enumerate(chosen, 1):
         seq = xid if isinstance(request, rq.Write | rq.Close) else 0

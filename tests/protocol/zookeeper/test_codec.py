@@ -54,7 +54,7 @@ def comparable(decoded: list[Decoded]) -> list[tuple[Any, ...]]:
 
 
 def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
-    """What a new codec makes of ``stream`` cut there; and whether it closed the connection."""
+    """What a new codec makes of ``stream`` split there; and whether it closed the connection."""
     codec = ZooKeeperCodec(4_096)
     found: list[Decoded] = []
     for start, stop in zip([0, *splits], [*splits, len(stream)], strict=True):
@@ -442,7 +442,7 @@ def stream_of(chosen: list[tuple[int, int, bytes, int]]) -> bytes:
 def test_pieces_do_not_matter(
     chosen: list[tuple[int, int, bytes, int]], data: st.DataObject
 ) -> None:
-    """Requests, good and bad, are the same however the network cuts their bytes; each names its
+    """Requests, good and bad, are the same however the network splits their bytes; each names its
     xid, and whatever it came to can be answered."""
     stream = stream_of(chosen)
     splits = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))

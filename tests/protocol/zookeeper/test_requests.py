@@ -83,7 +83,7 @@ requests = st.one_of(
 
 @given(requests)
 def test_round_trip(request: Any) -> None:
-    """What a client encodes by the book is what it asked for: the first and the second time."""
+    """What a client encodes correctly is what it asked for: the first and the second time."""
     operation, record = encoded(request)
     for _ in range(2):
         found = decoded(operation, record)
@@ -307,7 +307,7 @@ def test_create_with_a_name_that_cannot_be_stored() -> None:
 
 
 def test_a_long_multi_is_decoded_in_slices() -> None:
-    """Requests before and after it keep their places, also those that arrive meanwhile."""
+    """Requests before and after it keep their order, also those that arrive meanwhile."""
     multi = jute.request(2, 14, jute.multi_record(*[(13, text("/") + i32(-1))] * 5_000))
     first, last = (jute.request(xid, 4, text("/a"), flag(0)) for xid in (1, 3))
     whole, sliced = ZooKeeperCodec(), ZooKeeperCodec(in_slices=True)
@@ -396,7 +396,7 @@ def test_modes_of_another_operation(operation: int, flags: int) -> None:
     ],
 )
 def test_refused_inside_a_multi(operation: tuple[int, bytes], code: int) -> None:
-    """A bad operation keeps its place: what fails before it wins."""
+    """A bad operation keeps its position: what fails before it wins."""
     found = decoded(14, jute.multi_record((2, text("/x") + i32(-1)), operation))
     first, second = found.operations
     assert first == rq.Delete("/x", -1)

@@ -15,7 +15,7 @@ from tests.node.single import Single
 
 
 class House:
-    """A node, its door, and a client that knocks."""
+    """A node, its HTTP server, and a client."""
 
     def __init__(self, single: Single, client: aiohttp.ClientSession, port: int) -> None:
         self.single = single
@@ -23,7 +23,7 @@ class House:
         self.port = port
 
     def url(self, path: str) -> str:
-        """Where the door is."""
+        """The URL of a path on the HTTP server."""
         return f"http://127.0.0.1:{self.port}{path}"
 
 

@@ -149,7 +149,7 @@ async def test_silent_connections_keep_no_supervisor_out(
 async def test_who_reads_no_answer_is_dropped(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With what was kept for it, and its place is another's."""
+    """With what was kept for it, and its slot is another's."""
     monkeypatch.setattr(app, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(app, "SPARE_CONNECTIONS", 0)
     monkeypatch.setattr(waiting, "STALLED_S", 0.2)

@@ -31,7 +31,7 @@ _INDENT: Final = " " * 9
 
 
 def show_text(plan: Plan, name: Callable[[str], str], *, in_full: bool) -> None:
-    """``name`` removes the chroot. Long diffs are cut unless ``in_full``."""
+    """``name`` removes the chroot. Long diffs are truncated unless ``in_full``."""
     for item in plan.items:
         details = ", ".join(filter(None, [*_details(item), item.note]))
         line = f"{item.action:<8} {name(item.path)}  ({details})"

@@ -361,7 +361,7 @@ async def _one(call: Call, kind: Kind) -> web.StreamResponse:
 
 
 async def _acquire(call: Call, kind: str) -> web.StreamResponse:
-    """Stand in line, or go on standing there, until granted or ``wait_ms`` are over."""
+    """Join the queue, or go on waiting in it, until granted or ``wait_ms`` are over."""
     path, body = call.path, await call.json()
     wait_ms = member(body, "wait_ms", int, 0)
     if not 0 <= wait_ms <= WAIT_MS_MAX:
@@ -377,7 +377,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
 
 
 async def _release(call: Call, kind: str) -> web.StreamResponse:
-    """Give up the hold, or the place in line."""
+    """Give up the hold, or leave the queue."""
     async with call.caller() as caller:
         released = await LockQueue(
             caller, lambda _names: call.take_turn(), call.path, kind, b""

@@ -65,7 +65,7 @@ log = logging.getLogger(__name__)
 ZNODES_MAX: Final = 50_000
 BYTES_MAX: Final = 64 * MIB
 """Of the changed znodes, which the server holds in memory for one request. A request keeps
-its place in ``long_work`` for as long as it holds them."""
+its slot in ``long_work`` for as long as it holds them."""
 LISTED_MAX: Final = 1_000
 SHOWN_BYTES_MAX: Final = 4 * MIB
 """A preview leaves out the values that follow."""

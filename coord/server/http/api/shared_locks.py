@@ -38,7 +38,7 @@ def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     first = yield from _entries(look, path, queue[:WAITERS_TOLD_MAX], permits)
     strays = {it["name"] for it in first if not it["session"]}
     queue = [name for name in queue if name not in strays]
-    # Contenders are admitted in order, so the holders are the start of the line.
+    # Contenders are admitted in order, so the holders are the start of the queue.
     holding = bisect_left(
         range(len(queue)),
         True,

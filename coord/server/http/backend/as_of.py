@@ -285,7 +285,7 @@ class Pasts:
         return past
 
     async def keep_up(self) -> None:
-        """Let go of what nobody looks at any more, for as long as the door is open."""
+        """Let go of what nobody looks at any more, for as long as the HTTP server runs."""
         while True:
             await asyncio.sleep(KEPT_S / 2)
             self.tick()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from coord.store.query.history import JournalReader
 
 BATCH_PAUSE_MS_MAX: Final = 30_000
-"""Earlier deletes that are further apart are offered one run at a time."""
+"""Earlier deletes that are further apart are offered one batch at a time."""
 
 
 def deleted_children(
@@ -77,7 +77,7 @@ def deleted_children(
 
 
 def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | None]:
-    """The start of the latest run of deletes below ``root`` that a revert to ``past`` leaves out.
+    """The start of the latest batch of deletes below ``root`` that a revert to ``past`` leaves out.
 
     A recursive delete that paused, was restarted, or met other clients' writes cannot be told from
     unrelated deletes, so the user must decide whether to go back further. A run ends at a pause.

@@ -133,7 +133,7 @@ class Caller:
         self.used_s = 0.0
         """When a request last asked for this caller, on the loop's clock."""
         self.standing = asyncio.Lock()
-        """Held while a place in a line is looked for or made: a session has one in each."""
+        """Held while a contender is looked for or created: a session has one in each queue."""
         self.users = 0
         """Requests that are using it."""
         self.conn = gateway.open(self, NativeCodec(), address)

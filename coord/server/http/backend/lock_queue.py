@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 LOOK_AGAIN_S: Final = 1.0
-"""While waiting, the session is kept alive and the line looked at this often at least."""
+"""While waiting, the session is kept alive and the queue looked at this often at least."""
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 
 
@@ -50,7 +50,7 @@ class Grant(NamedTuple):
 
 
 class QueuePosition(NamedTuple):
-    """Not held yet. ``before``: how many stand in front; ``behind``: the node to wait for."""
+    """Not held yet. ``before``: how many wait in front; ``behind``: the node to wait for."""
 
     name: str
     before: int
@@ -81,7 +81,7 @@ class CallerChannel:
 
 
 class LockQueue:
-    """One recipe's line, for one session."""
+    """One recipe's queue, for one session."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class LockQueue:
         self._record = join(path, HOLDER)
 
     async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | QueuePosition:
-        """The grant, or after ``wait_s`` the place, which is kept. ``is_gone``: whoever waits has
+        """The grant, or after ``wait_s`` the position, which is kept. ``is_gone``: the caller has
         hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
         deadline = asyncio.get_running_loop().time() + wait_s
         await self._claim()
@@ -165,7 +165,7 @@ class LockQueue:
         return Grant(self._record, Stat.unpack(packed).mzxid)
 
     async def _wait_gone(self, name: str, wait_s: float) -> None:
-        """Until something happens to a node of the line, or for a while."""
+        """Until something happens to a node of the queue, or for a while."""
         path, changed = join(self._path, name), asyncio.Event()
         self._caller.heartbeat()
         watch = rq.Watch(path, int(StreamMode.PERSISTENT), False, None)
@@ -181,7 +181,7 @@ class LockQueue:
             await self._caller.unlisten(watch_id)
 
     async def leave(self) -> bool:
-        """Give up the hold or the place; whether it was held. Raises CoordError."""
+        """Give up the hold or leave the queue; whether it was held. Raises CoordError."""
         async with self._caller.standing:
             return await self._leave()
 

@@ -39,7 +39,7 @@ _Key = tuple[str, "tuple[Identity, ...]"]
 
 
 class Callers:
-    """All callers of one node's HTTP door.
+    """All callers of one node's HTTP server.
 
     Invariant: every caller in ``_shared`` and ``_leases`` was open when it was last looked at; one
     that has ended is replaced by the next request.
@@ -170,7 +170,7 @@ class Callers:
     # --- upkeep ---------------------------------------------------------------------------------
 
     async def keep_up(self) -> None:
-        """Runs as long as the door: sessions of callers in use live, those of idle ones end."""
+        """Until the HTTP server stops, keep busy callers' sessions alive and end idle ones."""
         while True:
             await asyncio.sleep(UPKEEP_S)
             self.tick()
@@ -197,7 +197,7 @@ class Callers:
         _give_up(self._shared.pop(min(idle)[1]))
 
     def close(self) -> None:
-        """The door closes: shared sessions end at once, leases are left to their owners."""
+        """The HTTP server stops: shared sessions end at once, leases are left to their owners."""
         for caller in (*self._shared.values(), *self._own):
             _give_up(caller)
         for caller in list(self._leases.values()):

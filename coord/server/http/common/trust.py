@@ -26,7 +26,7 @@ class Trust:
         self._networks = tuple(networks)
 
     def is_confidential(self, request: web.Request) -> bool:
-        """Whether nobody on the way can read a password: TLS, or a place that is trusted.
+        """Whether nobody on the way can read a password: TLS, or a network that is trusted.
 
         A proxy there says how its own client came.
         """

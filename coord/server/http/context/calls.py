@@ -76,7 +76,7 @@ class Call:
 
     @property
     def node(self) -> NodeAccess:
-        """The node whose door this is."""
+        """The node that serves this request."""
         return self.services.node
 
     @property

@@ -29,7 +29,7 @@ LONG_WORK_MAX: Final = 2
 
 
 class Services:
-    """One per door."""
+    """What the requests of one HTTP server share."""
 
     def __init__(self, node: NodeAccess, trusted: Collection[str] = ()) -> None:
         """``trusted``: networks from which passwords are taken without TLS."""

@@ -42,7 +42,7 @@ class Samples:
         self._kept: deque[dict[str, Any]] = deque(maxlen=KEPT)
 
     async def keep_up(self) -> None:
-        """Runs as long as the door."""
+        """Runs as long as the HTTP server."""
         while True:
             self.take()
             await asyncio.sleep(INTERVAL_MS / 1_000)

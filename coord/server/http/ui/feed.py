@@ -301,7 +301,7 @@ def _acl_replaced(reader: TreeReader, checks: ReadChecks, listener: Listener, si
 
 
 def gather(reader: TreeReader, since: int) -> Changed | None:
-    """What was touched after ``since``; None if that is too much or no longer known."""
+    """What changed after ``since``; None if that is too much or no longer known."""
     # In a single step, so that the limit on what a step reads applies to the whole.
     return to_end(gather_steps(reader, since, reader.revision, LOOK_MAX + 1))
 
@@ -309,10 +309,10 @@ def gather(reader: TreeReader, since: int) -> Changed | None:
 def gather_steps(
     reader: TreeReader, since: int, until: int, step: int = 0
 ) -> Generator[None, None, Changed | None]:
-    """What was touched after ``since`` and up to ``until``, perhaps a little more; None if that is
+    """What changed after ``since`` and up to ``until``, perhaps a little more; None if that is
     too much or no longer known. ``step``: the changes in one step, by default LOOK_A_STEP.
 
-    A creation or deletion touches the parent too: the parent's row shows how many children it has.
+    A creation or deletion changes the parent too: the parent's row shows how many children it has.
     """
     changed: Changed = {}
     count, step = 0, step or LOOK_A_STEP

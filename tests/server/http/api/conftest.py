@@ -33,7 +33,7 @@ class Answer(NamedTuple):
 
 
 class Api:
-    """A client of the door."""
+    """A client of the HTTP server."""
 
     def __init__(
         self, single: Single, server: HttpServer, client: aiohttp.ClientSession, port: int
@@ -50,7 +50,7 @@ class Api:
         self.single.hands.step_ms = 3
 
     def url(self, path: str) -> str:
-        """Where the door is."""
+        """The URL of a path on the HTTP server."""
         return f"http://127.0.0.1:{self.port}{path}"
 
     async def ask(self, method: str, path: str, body: Any = None, **more: Any) -> Answer:

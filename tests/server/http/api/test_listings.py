@@ -71,7 +71,7 @@ async def test_what_is_private_stays_so(api: Api) -> None:
 
 
 async def test_search_goes_on_where_it_stopped(api: Api) -> None:
-    """Limits cut, nothing is lost or told twice."""
+    """Limits truncate, nothing is lost or told twice."""
     await fill(api, "s", *(f"s/node-{number}" for number in range(5)), "s/other")
     found: list[str] = []
     after = ""

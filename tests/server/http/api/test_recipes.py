@@ -16,7 +16,7 @@ LOCK = "/v1/locks/locks/report"
 
 
 async def test_a_lock_is_granted_in_the_order_of_asking(api: Api) -> None:
-    """One after the other; asking again keeps the place."""
+    """One after the other; asking again keeps the position."""
     first, second = await api.lease(), await api.lease()
     held = await api.post(LOCK, {"value": "one"}, headers=first)
     assert (held["granted"], held["guard"]) == (True, "/locks/report/holder")
@@ -98,7 +98,7 @@ async def test_writes_are_fenced_by_the_token(api: Api) -> None:
 
 
 async def test_a_contender_that_was_deleted_is_created_again(api: Api) -> None:
-    """At the end of the line; nobody is granted twice."""
+    """At the end of the queue; nobody is granted twice."""
     first, second = await api.lease(), await api.lease()
     await api.post(LOCK, {}, headers=first)
     waiting = await api.post(LOCK, {}, headers=second)

@@ -185,7 +185,7 @@ async def test_a_client_that_goes_is_forgotten(api: Api) -> None:
 async def test_a_client_that_reads_nothing_is_dropped(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With its session and its place among the watches; until then it costs no more than that."""
+    """With its session and its slot among the watches; until then it costs no more than that."""
     monkeypatch.setattr(waiting, "STALLED_S", 0.2)
     await api.post("/v1/nodes/large", {})
     _, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1_000)

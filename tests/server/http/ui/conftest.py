@@ -1,4 +1,4 @@
-"""The door of a node that stands still, for what needs no browser."""
+"""The HTTP server of a node that stands still, for what needs no browser."""
 
 from __future__ import annotations
 

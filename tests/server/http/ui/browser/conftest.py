@@ -103,7 +103,7 @@ class Tab:
             self.errors.append(f"{message.text} ({message.location.get('url')})")
 
     def open(self, route: str = "#/tree/", node: int = 1) -> Page:
-        """Show a place, live."""
+        """Show a route, live."""
         self.page.goto(self.cluster.url(node, route))
         self.page.locator("#topbar").get_by_text("live", exact=True).wait_for()
         return self.page

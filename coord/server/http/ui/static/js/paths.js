@@ -1,5 +1,5 @@
 // Paths of the tree and addresses of the page. An address is "#/view/…?…", so that any node's page
-// can be opened at the same place.
+// can be opened at the same view.
 
 export const ROOT = "/";
 

@@ -173,7 +173,7 @@ function noticeElement({ tone, text, links = [], button }) {
   );
 }
 
-/** The same place on the nodes that are left. */
+/** The same view on the nodes that are left. */
 function linksToOthers(pulse) {
   const others = (pulse?.members ?? []).filter(({ id, http }) => http && id !== pulse.node);
   return others.flatMap(({ id, http }) => [

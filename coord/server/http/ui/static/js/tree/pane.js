@@ -72,7 +72,7 @@ export class TreePane {
     await this.loader.load(path, 0);
   }
 
-  /** Too much is open: what lies on no line to `path` goes first. */
+  /** Too much is open: what is not an ancestor of `path` goes first. */
   closeFarthest(path) {
     const victim = this.tree.paths.find(
       (open) => open !== ROOT && !path.startsWith(`${open}/`) && open !== path,

@@ -5,7 +5,7 @@ const CONTEXT = 3;
 
 /**
  * [{ kind: "same" | "added" | "removed" | "skipped", text, left, right }] with line numbers from 1.
- * Runs of equal lines are cut to their edges. Texts that differ in more than EDITS_MAX lines come
+ * Runs of equal lines are reduced to their edges. Texts that differ in more than EDITS_MAX lines come
  * out as one block removed and one added. A text that is null has no lines.
  */
 export function difference(left, right) {
