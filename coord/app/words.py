@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import coord
 from coord.model.limits import TICK_MS
 from coord.server.words.collect import Collector
-from coord.server.words.desk import WordDesk
-from coord.server.words.facts import SettingsFacts
+from coord.server.words.info import SettingsInfo
+from coord.server.words.responder import WordResponder
 
 if TYPE_CHECKING:
     from coord.config import Config
@@ -21,13 +21,13 @@ ZOOKEEPER_VERSION: Final = "3.9.3"
 """Whose clients and rules this version follows. Clients choose their requests by it."""
 
 
-def make_desk(config: Config, node: Node, listener: ClientListener) -> WordDesk:
+def make_responder(config: Config, node: Node, listener: ClientListener) -> WordResponder:
     """Who answers the words that the configuration allows."""
-    return WordDesk(make_collector(config, node, listener), config.zookeeper.words)
+    return WordResponder(make_collector(config, node, listener), config.zookeeper.words)
 
 
 def make_collector(config: Config, node: Node, listener: ClientListener) -> Collector:
-    """The source of the facts for the words and the AdminServer commands."""
+    """The source of the values for the words and the AdminServer commands."""
     return Collector(node, listener, version_line(), config.node.dir, settings_of(config))
 
 
@@ -37,9 +37,9 @@ def version_line() -> str:
     return f"{ZOOKEEPER_VERSION}-coord-{coord.__version__}, built on {made:%Y-%m-%d %H:%M} UTC"
 
 
-def settings_of(config: Config) -> SettingsFacts:
+def settings_of(config: Config) -> SettingsInfo:
     """What ``conf`` shows, but for the members."""
-    return SettingsFacts(
+    return SettingsInfo(
         client_port=_port(config.node.client),
         data_dir=str(config.node.dir),
         tick_ms=TICK_MS,

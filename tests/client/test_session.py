@@ -211,7 +211,7 @@ def test_window_is_bounded_and_moves_with_answers() -> None:
     assert world.session.acked == 1
 
 
-def test_read_behind_waiting_writes_keeps_its_place() -> None:
+def test_read_behind_waiting_writes_keeps_its_position() -> None:
     """A session's requests leave in the order they were made, reads included."""
     world = attached()
     for number in range(257):
@@ -563,7 +563,7 @@ def test_bounds_and_misuse_are_refused_at_once() -> None:
 
 
 @given(st.integers(1, 7))
-def test_answers_cut_anywhere_are_understood(size: int) -> None:
+def test_answers_split_anywhere_are_understood(size: int) -> None:
     """The stream may arrive in pieces of any size."""
     world = attached()
     outcomes = [world.submit(b"%d" % number) for number in range(3)]

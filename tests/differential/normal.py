@@ -110,16 +110,16 @@ def _stat(stat: Stat, play: Play, ranks: dict[int, int]) -> Record:
 def _acl(entries: list[AclEntry]) -> list[list[Any]]:
     """In order, but for neighbouring digests of equal permissions: "auth" stands for a set."""
     plain: list[list[Any]] = []
-    run: list[list[Any]] = []
+    group: list[list[Any]] = []
     for entry in entries:
-        if run and [entry.perms, entry.scheme] != run[-1][:2]:
-            plain += sorted(run)
-            run = []
-        run.append(list(entry))
+        if group and [entry.perms, entry.scheme] != group[-1][:2]:
+            plain += sorted(group)
+            group = []
+        group.append(list(entry))
         if entry.scheme != "digest":
-            plain += run
-            run = []
-    return plain + sorted(run)
+            plain += group
+            group = []
+    return plain + sorted(group)
 
 
 def _own(step: Step, body: Any) -> Any:
@@ -144,7 +144,7 @@ def _part(step: Step, kind: int, error: int, body: Any) -> list[Any]:
 
 
 def _ranks(play: Play) -> dict[int, int]:
-    """Zxid → its place among those of successful writes and of Stats, from 1; 0 stays."""
+    """Zxid → its position among those of successful writes and of Stats, from 1; 0 stays."""
     seen = {zxid for outcome in play.outcomes for zxid in _zxids(outcome)}
     return {zxid: rank for rank, zxid in enumerate(sorted(seen - {0}), 1)} | {0: 0}
 

@@ -15,7 +15,7 @@ from jepsen_lite.history import (
     Call,
     Fault,
     History,
-    LogRun,
+    LogBatch,
     Op,
     Outcome,
     entries,
@@ -35,7 +35,7 @@ def _sample() -> History:
     call.id = 0
     history.calls.append(call)
     history.faults.append(Fault("kill", ["n1"], 12, 30, "process gone"))
-    history.log.append(LogRun("n1", 7, 2, 0, [b"\x00a", b"b"]))
+    history.log.append(LogBatch("n1", 7, 2, 0, [b"\x00a", b"b"]))
     return history
 
 
@@ -127,5 +127,5 @@ def test_bytes_survive_as_text(data: bytes) -> None:
 
 
 def test_entries_are_numbered() -> None:
-    """Runs of the log fall apart into entries with their indexes."""
+    """Batches of the log fall apart into entries with their indexes."""
     assert list(entries(_sample().log)) == [(7, 2, 0, b"\x00a"), (8, 2, 0, b"b")]

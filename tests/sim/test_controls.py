@@ -65,12 +65,12 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
     def falsified(slices: list[LogSlice]) -> list[LogSlice]:
         return [
             LogSlice(
-                run.first,
-                run.term,
-                run.kind,
-                [payload.replace(b"c1/", b"c9/") for payload in run.payloads],
+                batch.first,
+                batch.term,
+                batch.kind,
+                [payload.replace(b"c1/", b"c9/") for payload in batch.payloads],
             )
-            for run in slices
+            for batch in slices
         ]
 
     cluster.members[2].given = falsified
@@ -81,7 +81,7 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
     ("alter", "faults", "names"),
     [
         (_disks_lie, ("kill", "power"), ("durable", "survives", "completeness", "matching")),
-        (_reads_do_not_ask, ("halves", "isolate"), ("witness/stale",)),
+        (_reads_do_not_ask, ("halves", "isolate"), ("revision_order/stale",)),
         (_leader_is_impatient, ("clients",), ("sessions/E3",)),
         (_one_node_applies_something_else, ("kill",), ("equal-digests",)),
     ],

@@ -40,15 +40,15 @@ def test_findings_have_stable_names() -> None:
     """Invariants, rules of checkers and progress: without numbers and nodes."""
     problems = [
         "InvariantViolation: one-vote-per-term: n1 voted for 2 and 3 in term 7",
-        "witness/real-time: c1 …",
+        "revision_order/real-time: c1 …",
         "Stuck: no cluster to converge within 24 s",
     ]
 
-    assert names_in(problems) == ("one-vote-per-term", "witness/real-time", "progress")
+    assert names_in(problems) == ("one-vote-per-term", "revision_order/real-time", "progress")
     assert signature(problems) == "one-vote-per-term"
 
 
-def test_an_exception_is_known_by_its_place() -> None:
+def test_an_exception_is_known_by_its_location() -> None:
     """It counts as no named finding, and two of the same place are one."""
     problems = ["KeyError: 17", "at node.py:12", "at driver.py:40"]
 

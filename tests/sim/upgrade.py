@@ -79,17 +79,17 @@ def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps:
 
 # --- the wider record ---------------------------------------------------------------------------
 
-_fold_narrow: Final = retention._checkpoint_sessions
+_checkpoint_narrow: Final = retention._checkpoint_sessions
 
 
-def fold_sessions(ctx: ApplyContext) -> Steps:
+def checkpoint_sessions(ctx: ApplyContext) -> Steps:
     """Write the sessions that changed since the last fold, as the version that applies does.
 
     The next one writes exactly those that changed since the last regular fold. Replicas of this
     version may differ in which rows they write once more, which would change their width there.
     """
     if not isinstance(ctx.limits, NextLimits):
-        yield from _fold_narrow(ctx)
+        yield from _checkpoint_narrow(ctx)
         return
     last = retention.last_checkpoint(ctx.index - 1)
     ctx.sessions.checkpoint(ctx.index)

@@ -16,7 +16,7 @@ import struct
 from functools import cached_property
 from typing import Any, Final
 
-from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogRun, Outcome, to_text
+from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogBatch, Outcome, to_text
 from jepsen_lite.replay.codes import CLOSE_SESSION, CREATE, MULTI, NO_NODE, REFUSE
 from jepsen_lite.replay.log import Answer, Model
 from jepsen_lite.replay.znode import PackedStat
@@ -141,27 +141,27 @@ def _is_uncheckable(call: Call) -> bool:
 # --- the log ------------------------------------------------------------------------------------
 
 
-def _agreed(judgement: Judgement, runs: list[LogRun]) -> list[Entry] | None:
+def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None:
     """The one log that all nodes tell, from index 1; None if there is none."""
     held: dict[int, Entry] = {}
     teller: dict[int, str] = {}
-    for run in runs:
-        for index, payload in enumerate(run.payloads, run.first):
-            entry = (run.term, run.kind, payload)
+    for batch in batches:
+        for index, payload in enumerate(batch.payloads, batch.first):
+            entry = (batch.term, batch.kind, payload)
             other = held.setdefault(index, entry)
             if other != entry:
                 sentence = (
-                    f"servers {teller[index]} and {run.node} committed different entries at log"
+                    f"servers {teller[index]} and {batch.node} committed different entries at log"
                     f" index {index}, but all servers should have the same log"
                 )
-                if teller[index] == run.node:
+                if teller[index] == batch.node:
                     sentence = (
-                        f"server {run.node} committed two different entries at log index {index},"
+                        f"server {batch.node} committed two different entries at log index {index},"
                         " but a committed entry should never change"
                     )
                 judgement.add("agreement", sentence)
                 return None
-            teller.setdefault(index, run.node)
+            teller.setdefault(index, batch.node)
     if not held:
         judgement.cannot_say("the history has no log records")
         return None
@@ -322,13 +322,13 @@ def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
 
 def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
     """What was over before an operation began comes before it in the claimed order."""
-    placed = [
+    ranked = [
         call for call in calls if call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
     ]
-    done = sorted(placed, key=lambda call: call.complete_ns)
+    done = sorted(ranked, key=lambda call: call.complete_ns)
     newest: Call | None = None
     at = 0
-    for call in sorted(placed, key=lambda call: call.invoke_ns):
+    for call in sorted(ranked, key=lambda call: call.invoke_ns):
         while done[at].complete_ns < call.invoke_ns:
             if newest is None or done[at].revision > newest.revision:
                 newest = done[at]
@@ -346,12 +346,12 @@ def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
 
 
 def _check_session_order(findings: _Findings, calls: list[Call]) -> None:
-    """In a session, revisions never fall, local reads included. What was sent again has its place
+    """In a session, revisions never fall, local reads included. What was sent again has its rank
     where it was sent last, which nobody recorded."""
     last: dict[int, Call] = {}
     for call in sorted(calls, key=lambda call: call.invoke_ns):
-        placed = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
-        if not placed or call.sent_again or not call.session:
+        ranked = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
+        if not ranked or call.sent_again or not call.session:
             continue
         before = last.get(call.session)
         if before is not None and before.revision > call.revision:

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
     from coord_client.tls import ReloadingContext
     from jepsen_lite.clients.store import Store
+    from jepsen_lite.clusters.network_state import NetworkState
     from jepsen_lite.clusters.process import ServerProcess
-    from jepsen_lite.clusters.weather import Weather
 
 
 OpenStore = Callable[[int], Awaitable["Store"]]
@@ -53,16 +53,16 @@ class Node(Protocol):
         """Start its process, without waiting until it serves."""
 
 
-async def take_down(node: Node, keeper: object) -> None:
-    """``kill -9`` a node, and keep it down until ``keeper`` brings it back."""
-    node.process.kept_down_by.add(keeper)
+async def take_down(node: Node, owner: object) -> None:
+    """``kill -9`` a node, and keep it down until ``owner`` brings it back."""
+    node.process.kept_down_by.add(owner)
     await node.process.kill()
 
 
-async def bring_back(node: Node, keeper: object) -> None:
+async def bring_back(node: Node, owner: object) -> None:
     """Start a node that is down, unless somebody else keeps it so."""
     process = node.process
-    process.kept_down_by.discard(keeper)
+    process.kept_down_by.discard(owner)
     if not process.kept_down_by and not process.is_running:
         await node.start()
 
@@ -77,7 +77,7 @@ class Cluster(ABC):
     nodes: tuple[Node, ...]
     observers: tuple[Node, ...] = ()
     """Those of ``nodes`` that do not vote. They follow the voters in ``nodes``."""
-    weather: Weather
+    network: NetworkState
     tls: ReloadingContext | None = None
     """How clients connect; None for plaintext."""
 

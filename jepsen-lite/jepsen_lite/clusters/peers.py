@@ -10,10 +10,10 @@ from typing import Final
 
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.cluster import Ability, Cluster, ClusterError
+from jepsen_lite.clusters.network_state import CLIENTS, NetworkState
 from jepsen_lite.clusters.owners import owner_of
 from jepsen_lite.clusters.process import ServerProcess
 from jepsen_lite.clusters.proxy import Proxy
-from jepsen_lite.clusters.weather import CLIENTS, Weather
 
 READY_WITHIN_S: Final = 60.0
 POLL_S: Final = 0.2
@@ -22,15 +22,15 @@ POLL_S: Final = 0.2
 class PeerNode:
     """One server."""
 
-    def __init__(self, number: int, home: Path, client_port: int) -> None:
+    def __init__(self, number: int, work_dir: Path, client_port: int) -> None:
         self.id = number
         self.name = f"n{number}"
-        self.directory = home
+        self.directory = work_dir
         self.client = (ports.HOST, client_port)
         self.direct = f"{ports.HOST}:{client_port}"
         self.address = ""
         self.command: list[str] = []
-        self.process = ServerProcess(home / "server.log")
+        self.process = ServerProcess(work_dir / "server.log")
 
     async def start(self) -> None:
         self.process.start(self.command)
@@ -41,26 +41,26 @@ class PeerCluster(Cluster):
 
     abilities = frozenset({Ability.PROCESSES, Ability.PATHS, Ability.SLOWNESS})
 
-    def __init__(self, home: Path, count: int, *, seed: int, first_port: int) -> None:
-        self.weather = Weather()
+    def __init__(self, work_dir: Path, count: int, *, seed: int, first_port: int) -> None:
+        self.network = NetworkState()
         self._dice = random.Random(f"{seed}/weather")
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.servers = tuple(
-            self.place(number, home / f"n{number}") for number in range(1, count + 1)
+            self.make_node(number, work_dir / f"n{number}") for number in range(1, count + 1)
         )
         self.nodes = self.servers
         for node in self.servers:
             node.address = f"{ports.HOST}:{self.proxy(CLIENTS, node.name, node.client)}"
 
-    def place(self, number: int, home: Path) -> PeerNode:
+    def make_node(self, number: int, work_dir: Path) -> PeerNode:
         """A server and its port."""
-        return PeerNode(number, home, next(self.ports))
+        return PeerNode(number, work_dir, next(self.ports))
 
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
         """The port of a proxy; ``source`` None: whichever of our servers dials."""
         dialler = source if source is not None else self._dialler
-        proxy = Proxy(self.weather, destination, target, dialler, framing=None, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, dialler, framing=None, dice=self._dice)
         port = next(self.ports)
         self._proxies.append((proxy, port))
         return port

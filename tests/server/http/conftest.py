@@ -10,12 +10,12 @@ from contextlib import contextmanager
 import aiohttp
 import pytest
 
-from coord.server.http.app import HttpDoor
+from coord.server.http.app import HttpServer
 from tests.node.single import Single
 
 
 class House:
-    """A node, its door, and a client that knocks."""
+    """A node, its HTTP server, and a client."""
 
     def __init__(self, single: Single, client: aiohttp.ClientSession, port: int) -> None:
         self.single = single
@@ -23,7 +23,7 @@ class House:
         self.port = port
 
     def url(self, path: str) -> str:
-        """Where the door is."""
+        """The URL of a path on the HTTP server."""
         return f"http://127.0.0.1:{self.port}{path}"
 
 
@@ -47,9 +47,9 @@ def running(single: Single) -> Iterator[None]:
 async def house() -> AsyncIterator[House]:
     """Open while a test runs."""
     single = Single()
-    door = HttpDoor(single.node, ("coord.example",))
+    server = HttpServer(single.node, ("coord.example",))
     with socket.create_server(("127.0.0.1", 0)) as sock, running(single):
-        await door.start(sock)
+        await server.start(sock)
         async with aiohttp.ClientSession() as client:
             yield House(single, client, sock.getsockname()[1])
-        await door.stop()
+        await server.stop()

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from coord.store.query.backwards import Earlier
     from coord.store.query.history import JournalReader
 
-RUN_PAUSE_MS_MAX: Final = 30_000
-"""Earlier deletes that are further apart are offered one run at a time."""
+BATCH_PAUSE_MS_MAX: Final = 30_000
+"""Earlier deletes that are further apart are offered one batch at a time."""
 
 
 def deleted_children(
@@ -77,7 +77,7 @@ def deleted_children(
 
 
 def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | None]:
-    """The start of the latest run of deletes below ``root`` that a revert to ``past`` leaves out.
+    """The start of the latest batch of deletes below ``root`` that a revert to ``past`` leaves out.
 
     A recursive delete that paused, was restarted, or met other clients' writes cannot be told from
     unrelated deletes, so the user must decide whether to go back further. A run ends at a pause.
@@ -95,13 +95,13 @@ def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | 
         path, row = change.path, change.row
         if path == root and change.old_acl is None:
             break
-        if first and first.row.log_ms - row.log_ms > RUN_PAUSE_MS_MAX:
+        if first and first.row.log_ms - row.log_ms > BATCH_PAUSE_MS_MAX:
             break
         if not change.is_delete or change.is_ephemeral or not path.startswith(prefix):
             continue
         was_recreated = past.znodes[path].then if path in past.znodes else node.reader.stat(path)
-        extends_run = not first or first.row.session != deleter or row.session == deleter
-        if extends_run and not was_recreated:
+        extends_batch = not first or first.row.session != deleter or row.session == deleter
+        if extends_batch and not was_recreated:
             first = change
     return first
 

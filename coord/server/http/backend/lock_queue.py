@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 LOOK_AGAIN_S: Final = 1.0
-"""While waiting, the session is kept alive and the line looked at this often at least."""
+"""While waiting, the session is kept alive and the queue looked at this often at least."""
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 
 
@@ -49,8 +49,8 @@ class Grant(NamedTuple):
     token: int
 
 
-class Place(NamedTuple):
-    """Not held yet. ``before``: how many stand in front; ``behind``: the node to wait for."""
+class QueuePosition(NamedTuple):
+    """Not held yet. ``before``: how many wait in front; ``behind``: the node to wait for."""
 
     name: str
     before: int
@@ -80,8 +80,8 @@ class CallerChannel:
         return await names_in_pages(self._caller.ask, request._replace(limit=PAGE_CHILDREN_MAX))
 
 
-class Line:
-    """One recipe's line, for one session."""
+class LockQueue:
+    """One recipe's queue, for one session."""
 
     def __init__(
         self,
@@ -98,8 +98,8 @@ class Line:
         self._data = data
         self._record = join(path, HOLDER)
 
-    async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | Place:
-        """The grant, or after ``wait_s`` the place, which is kept. ``is_gone``: whoever waits has
+    async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | QueuePosition:
+        """The grant, or after ``wait_s`` the position, which is kept. ``is_gone``: the caller has
         hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
         deadline = asyncio.get_running_loop().time() + wait_s
         await self._claim()
@@ -117,7 +117,7 @@ class Line:
     async def _claim(self) -> None:
         await self._steps.claim(PARENTS_MAX)
 
-    async def _try(self) -> Grant | Place:
+    async def _try(self) -> Grant | QueuePosition:
         async with self._caller.standing:
             own = await self._own()
             if HOLDER in own:
@@ -136,7 +136,7 @@ class Line:
                     await self._leave()  # A refused contender must not block the queue.
                     raise
 
-    async def _advance(self, contender: str) -> Grant | Place:
+    async def _advance(self, contender: str) -> Grant | QueuePosition:
         ahead, blocker = await self._steps.position(contender)
         while ahead and await self._is_stray(ahead[-1]):
             ahead.pop()
@@ -144,7 +144,7 @@ class Line:
         if blocker is None and (stat := await self._steps.grant(contender, self._data)):
             await self._steps.confirm()
             return Grant(self._record, stat.mzxid)
-        return Place(contender, len(ahead), blocker or HOLDER)
+        return QueuePosition(contender, len(ahead), blocker or HOLDER)
 
     async def _is_stray(self, name: str) -> bool:
         """A persistent znode with a contender's name would never leave the queue."""
@@ -165,9 +165,9 @@ class Line:
         return Grant(self._record, Stat.unpack(packed).mzxid)
 
     async def _wait_gone(self, name: str, wait_s: float) -> None:
-        """Until something happens to a node of the line, or for a while."""
+        """Until something happens to a node of the queue, or for a while."""
         path, changed = join(self._path, name), asyncio.Event()
-        self._caller.touch()
+        self._caller.heartbeat()
         watch = rq.Watch(path, int(StreamMode.PERSISTENT), False, None)
         watch_id, _ = await self._caller.listen(watch, lambda _push: changed.set())
         try:
@@ -181,7 +181,7 @@ class Line:
             await self._caller.unlisten(watch_id)
 
     async def leave(self) -> bool:
-        """Give up the hold or the place; whether it was held. Raises CoordError."""
+        """Give up the hold or leave the queue; whether it was held. Raises CoordError."""
         async with self._caller.standing:
             return await self._leave()
 

@@ -32,14 +32,14 @@ LEASES_MAX: Final = 10_000
 IDLE_S: Final = 30.0
 """A shared caller that nobody has used for so long gives its session back."""
 UPKEEP_S: Final = 1.0
-TOUCH_S: Final = SESSION_TIMEOUT_MS / 1_000 / 4
+HEARTBEAT_S: Final = SESSION_TIMEOUT_MS / 1_000 / 4
 CLIENT: Final = "http"
 
 _Key = tuple[str, "tuple[Identity, ...]"]
 
 
 class Callers:
-    """All callers of one node's HTTP door.
+    """All callers of one node's HTTP server.
 
     Invariant: every caller in ``_shared`` and ``_leases`` was open when it was last looked at; one
     that has ended is replaced by the next request.
@@ -51,7 +51,7 @@ class Callers:
         self._leases: dict[int, Caller] = {}
         self._own: set[Caller] = set()
         """Callers of one request each (watches), kept alive here."""
-        self._touched_s = 0.0
+        self._heartbeat_s = 0.0
 
     # --- choosing one ---------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class Callers:
     # --- upkeep ---------------------------------------------------------------------------------
 
     async def keep_up(self) -> None:
-        """Runs as long as the door: sessions of callers in use live, those of idle ones end."""
+        """Until the HTTP server stops, keep busy callers' sessions alive and end idle ones."""
         while True:
             await asyncio.sleep(UPKEEP_S)
             self.tick()
@@ -184,10 +184,10 @@ class Callers:
             elif not caller.users and caller.used_s + IDLE_S <= now_s:
                 del self._shared[key]
                 _give_up(caller)
-        if self._touched_s + TOUCH_S <= now_s:
-            self._touched_s = now_s
+        if self._heartbeat_s + HEARTBEAT_S <= now_s:
+            self._heartbeat_s = now_s
             for caller in (*self._shared.values(), *self._own):
-                caller.touch()
+                caller.heartbeat()
 
     def _make_room(self) -> None:
         """Give back the caller that has been idle longest."""
@@ -197,7 +197,7 @@ class Callers:
         _give_up(self._shared.pop(min(idle)[1]))
 
     def close(self) -> None:
-        """The door closes: shared sessions end at once, leases are left to their owners."""
+        """The HTTP server stops: shared sessions end at once, leases are left to their owners."""
         for caller in (*self._shared.values(), *self._own):
             _give_up(caller)
         for caller in list(self._leases.values()):

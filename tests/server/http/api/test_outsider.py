@@ -30,7 +30,7 @@ from coord.protocol.zookeeper import requests as zookeeper_requests
 from coord.server.http.api import recipes, writes
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.words.collect import Collector
-from coord.server.words.desk import WordDesk
+from coord.server.words.responder import WordResponder
 from tests.node import zookeeper as zk
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Peer, Single, create, put
@@ -110,13 +110,17 @@ class Scene:
         self.write(private("/top/vault"), private("/top/vault/key"))
         self.write(*(private(f"/top/vault/{NAME}-{n}") for n in range(CHILDREN)))
         for kind, mark in MARKS.items():
-            home = f"/top/vault/{kind}"
-            self.write(private(home, mark), private(f"{home}/{HOLDER}", mode=1))
-            self.write(private(f"{home}/{CONTENDER}{NAME}-", mode=3))
+            base_path = f"/top/vault/{kind}"
+            self.write(private(base_path, mark), private(f"{base_path}/{HOLDER}", mode=1))
+            self.write(private(f"{base_path}/{CONTENDER}{NAME}-", mode=3))
         for route, kind in RECIPES.items():
-            home = f"/top/vault/{route}"
-            self.write(private(home, MARK_PREFIX + kind.encode()), private(f"{home}/c-", mode=3))
-            self.write(*(private(f"{home}/{it}") for it in ("items", "dead", f"dead/{LETTER}")))
+            base_path = f"/top/vault/{route}"
+            self.write(
+                private(base_path, MARK_PREFIX + kind.encode()), private(f"{base_path}/c-", mode=3)
+            )
+            self.write(
+                *(private(f"{base_path}/{it}") for it in ("items", "dead", f"dead/{LETTER}"))
+            )
         self.write(create("/top/late", VALUE), create("/top/gone", VALUE))
         self.middle = self.reader.revision
         self.write(rq.SetAcl("/top/late", PRIVATE, -1), rq.SetAcl("/top/gone", PRIVATE, -1))
@@ -305,9 +309,9 @@ def call_words(scene, directory):
     """Every word, including those that are off by default."""
     listener = SimpleNamespace(connections=1, refused=0)
     collector = Collector(scene.single.node, listener, "version", directory, SETTINGS)
-    desk = WordDesk(collector, [word.decode() for word in FOUR_LETTER_WORDS])
+    responder = WordResponder(collector, [word.decode() for word in FOUR_LETTER_WORDS])
     for word in FOUR_LETTER_WORDS:
-        answer = desk.answer(word, zk.ADDRESS)
+        answer = responder.answer(word, zk.ADDRESS)
         scene.replies.append((word, answer() if callable(answer) else answer))
 
 
@@ -400,7 +404,7 @@ async def call_http(scene, login, endpoints=ENDPOINTS):
 async def call_other_routes(scene, login):
     """The routes outside the API's table, and raw values."""
     known = {endpoint.path for endpoint in ENDPOINTS} | {"/page/feed"}
-    for resource in scene.api.door._runner.app.router.resources():
+    for resource in scene.api.server._runner.app.router.resources():
         if resource.canonical not in known:
             await fetch(scene, "GET", resource.canonical.format(name="js/api.js"), login)
     raw = {**login, "Accept": "application/octet-stream"}
@@ -481,7 +485,7 @@ async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credentia
 async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
     """Every other route, opcode and word is refused, although all ACLs are open."""
     statuses = {}
-    for route in scene.api.door._runner.app.router.routes():
+    for route in scene.api.server._runner.app.router.routes():
         url = route.resource.canonical.format(path="top", session=1, name="js/api.js")
         async with scene.api.client.request(route.method, scene.api.url(url)) as reply:
             statuses[url] = statuses.get(url, set()) | {reply.status}
@@ -518,8 +522,10 @@ async def test_the_owner_receives_every_marker(scene):
 
 async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
     """The names of its children stay hidden even if these have the open ACL."""
-    home = f"/top/vault/{NAME}-open"
-    scene.write(create(home, MARKS["lock"]), rq.Create(f"{home}/{HOLDER}", VALUE, OPEN, 1, 0))
+    base_path = f"/top/vault/{NAME}-open"
+    scene.write(
+        create(base_path, MARKS["lock"]), rq.Create(f"{base_path}/{HOLDER}", VALUE, OPEN, 1, 0)
+    )
     listings = [it for it in ENDPOINTS if it.method == "GET" and "{path}" not in it.path]
     await call_http(scene, {}, listings)
     call_native(scene, b"", (rq.LIST_WATCH, rq.SESSIONS, rq.WHY_SESSION, rq.USAGE, rq.SEARCH))

@@ -71,7 +71,7 @@ class Scene:
         cause = mistake.cause.format(**ids)
         faults = [LinkFault(ids[a], ids[b], f"h{ids[b]}:2281", cause) for a, b in mistake.links]
         self.third = third.id
-        self.facts = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
+        self.details = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
         if any("leader" in link for link in mistake.links):
             third.drops = (object,)
         if not faults:
@@ -104,7 +104,7 @@ class Scene:
 
     def check(self, text):
         """The text names the cause and its remedy, and gives no futile advice."""
-        for expected in (*self.facts, f"server {self.third}", self.mistake.remedy):
+        for expected in (*self.details, f"server {self.third}", self.mistake.remedy):
             assert expected in text
         for futile in ("catching up", "wait for", "start server", "healthy", "or the quota"):
             assert futile not in text
@@ -134,8 +134,8 @@ def test_the_commands_and_the_log_agree(scene):
 
     assert "connections are open" not in scene.log
     assert "connection is open" not in scene.log
-    for fact in scene.facts:
-        assert scene.log.count(fact) == scene.facts.count(fact)
+    for detail in scene.details:
+        assert scene.log.count(detail) == scene.details.count(detail)
 
 
 @pytest.mark.parametrize(("full", "is_over_quota"), [(1, False), (2, False), (1, True)])
@@ -182,7 +182,7 @@ async def test_the_web_ui_agrees(scene, api, monkeypatch):
     async def statuses(_caller):
         return scene.statuses
 
-    monkeypatch.setattr(api.door.services.gathering, "statuses", statuses)
+    monkeypatch.setattr(api.server.services.gathering, "statuses", statuses)
     found = (await api.get("/v1/cluster"))["diagnosis"]
 
     assert (found["serving"], found["healthy"]) == (True, False)
@@ -204,7 +204,7 @@ async def test_the_faulty_server_counts_one_end_of_each_link(api, monkeypatch, l
         first = told(1, (1, *linked), link_faults=list(map(asdict, broken)))
         return {1: first} | {n: told(n, (1, 2, 3), leader=3) for n in linked}
 
-    monkeypatch.setattr(api.door.services.gathering, "statuses", statuses)
+    monkeypatch.setattr(api.server.services.gathering, "statuses", statuses)
     monkeypatch.setattr(NodeAccess, "members", members)
     monkeypatch.setattr(NodeAccess, "is_linked", lambda _self, server: server in linked)
     page = await api.get("/v1/cluster")

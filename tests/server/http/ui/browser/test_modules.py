@@ -113,8 +113,8 @@ def test_an_address_is_read_as_it_was_written(page: Page) -> None:
     paths = ["/", "/a", "/a b/c?d#e", "/%2f", "/日本/😀", "/&amp;=+"]
     body = "return x.map(p => m.parseAddress(m.address('tree', p, { at: 7 })));"
     found = run(page, "paths", body, paths)
-    assert [place["path"] for place in found] == paths
-    assert all(place["query"] == {"at": "7"} for place in found)
+    assert [route["path"] for route in found] == paths
+    assert all(route["query"] == {"at": "7"} for route in found)
     assert run(page, "paths", "return m.parseAddress('#/tree/%E0%A4%A').path;") == "/"
 
 
@@ -165,14 +165,14 @@ def test_rows_in_sight_are_read_again_when_they_were_named(page: Page) -> None:
       };
       const after = (isComplete, name) => {
         const d = make(isComplete);
-        d.touch(name);
+        d.markChanged(name);
         return d.isDoubtful(0, 2);
       };
       const told = make(true);
-      told.touch("c");
+      told.markChanged("c");
       told.update("c", { children: 1 });
       const gone = make(true);
-      gone.touch("c");
+      gone.markChanged("c");
       gone.reconcile(undefined, [{ name: "a", stat: {} }, { name: "e", stat: {} }], 8, false);
       return [
         after(true, "c"), after(true, "k"), after(true, "d"), after(false, "z"),

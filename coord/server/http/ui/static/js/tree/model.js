@@ -5,7 +5,7 @@
 // of the rest are "waiting" until the prefix reaches them. Cost of finding a row: the directories
 // open above it, not the rows.
 
-import { compareNames, find, join, lineOf, nameOf, parentOf, ROOT } from "/page/js/paths.js";
+import { compareNames, find, join, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 
 /** Where the names behind `name` begin. */
 function positionAfter(names, name) {
@@ -29,7 +29,7 @@ export class Directory {
     this.isStale = false;
     this.looked = null;
     /** Names of which it is known that they have changed, and not how. */
-    this.touched = new Set();
+    this.changed = new Set();
   }
 
   doubt() {
@@ -38,8 +38,8 @@ export class Directory {
   }
 
   /** News of one child: it has changed. */
-  touch(name) {
-    if (find(this.names, name) >= 0) this.touched.add(name);
+  markChanged(name) {
+    if (find(this.names, name) >= 0) this.changed.add(name);
     else if (this.isInPrefix(name)) this.doubt();
   }
 
@@ -51,7 +51,7 @@ export class Directory {
   /** Whether any of these rows may be out of date, or was read without its stat. */
   isDoubtful(first, last) {
     if (this.isStale && !this.hasLooked(first, last)) return true;
-    return this.isUnread(first, last) || this.namesOf(first, last).some((name) => this.touched.has(name));
+    return this.isUnread(first, last) || this.namesOf(first, last).some((name) => this.changed.has(name));
   }
 
   /** Whether any of these rows has never been read, or not since the directory became doubtful. */
@@ -76,7 +76,7 @@ export class Directory {
   keep(name, stat) {
     this.insert(name);
     this.stats.set(name, stat);
-    this.touched.delete(name);
+    this.changed.delete(name);
   }
 
   get knownRows() {
@@ -118,7 +118,7 @@ export class Directory {
     const at = find(this.names, name);
     if (at >= 0) this.names.splice(at, 1);
     this.stats.delete(name);
-    this.touched.delete(name);
+    this.changed.delete(name);
     this.open.delete(name);
   }
 
@@ -232,7 +232,7 @@ export class Tree {
   indexOf(path) {
     if (path === ROOT) return 0;
     let at = 0;
-    for (const ancestor of lineOf(path).slice(1)) {
+    for (const ancestor of pathsTo(path).slice(1)) {
       const directory = this.directories.get(parentOf(ancestor));
       const index = directory ? find(directory.names, nameOf(ancestor)) : -1;
       if (index < 0) return -1;

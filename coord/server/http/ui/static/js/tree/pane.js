@@ -72,7 +72,7 @@ export class TreePane {
     await this.loader.load(path, 0);
   }
 
-  /** Too much is open: what lies on no line to `path` goes first. */
+  /** Too much is open: what is not an ancestor of `path` goes first. */
   closeFarthest(path) {
     const victim = this.tree.paths.find(
       (open) => open !== ROOT && !path.startsWith(`${open}/`) && open !== path,
@@ -164,7 +164,7 @@ export class TreePane {
     }
     // Above a user's grants, the stat also counts children that are not listed.
     if (!partial) directory.total = stat.children;
-    for (const name of names) directory.touch(name);
+    for (const name of names) directory.markChanged(name);
     if (more) directory.doubt();
     if (more || names.length) this.lookAgain();
   }

@@ -66,7 +66,7 @@ export class TreeView extends EventTarget {
     }
     for (const [key, element] of this.rows) if (!drawn.has(key)) element.remove();
     this.rows = drawn;
-    this.place([...drawn.values()]);
+    this.arrange([...drawn.values()]);
     const active = drawn.get(this.tree.active);
     setAttributes(this.element, { "aria-activedescendant": active ? active.id : null });
     for (const [path, upTo] of needed) this.emit("need", { path, upTo });
@@ -75,7 +75,7 @@ export class TreeView extends EventTarget {
   }
 
   /** Rows stand in the document in the order in which they are seen. */
-  place(elements) {
+  arrange(elements) {
     for (const [at, element] of elements.entries()) {
       if (this.sizer.children[at] !== element)
         this.sizer.insertBefore(element, this.sizer.children[at] ?? null);
@@ -143,13 +143,13 @@ export class TreeView extends EventTarget {
     setText(parts.hint, stat && stat.bytes ? bytes(stat.bytes) : "");
     const owner = stat?.owner_session;
     element.classList.toggle("is-ephemeral", Boolean(owner));
-    const facts = [
+    const details = [
       counted(children, "child", "children"),
       stat ? bytes(stat.bytes) : "",
       owner ? `ephemeral, owned by session ${sessionName(owner)}` : "",
     ];
     setAttributes(element, {
-      "aria-label": [namedText(row.name), ...facts.filter(Boolean)].join(", "),
+      "aria-label": [namedText(row.name), ...details.filter(Boolean)].join(", "),
       title: namedText(row.path),
     });
     this.flash(element, stat);

@@ -5,13 +5,13 @@ const CONTEXT = 3;
 
 /**
  * [{ kind: "same" | "added" | "removed" | "skipped", text, left, right }] with line numbers from 1.
- * Runs of equal lines are cut to their edges. Texts that differ in more than EDITS_MAX lines come
+ * Runs of equal lines are reduced to their edges. Texts that differ in more than EDITS_MAX lines come
  * out as one block removed and one added. A text that is null has no lines.
  */
 export function difference(left, right) {
   const a = left?.split("\n") ?? [];
   const b = right?.split("\n") ?? [];
-  return folded(numbered(alignment(a, b), a, b));
+  return collapsed(numbered(alignment(a, b), a, b));
 }
 
 /** The steps that turn the lines `a` into the lines `b`: "same", "added" or "removed". */
@@ -92,7 +92,7 @@ function search(a, b) {
 }
 
 /** Leave out the inside of long runs of equal lines. */
-function folded(lines) {
+function collapsed(lines) {
   const isNear = lines.map(() => false);
   for (const [at, line] of lines.entries()) {
     if (line.kind === "same") continue;

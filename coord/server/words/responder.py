@@ -11,16 +11,16 @@ from coord.server.words import listings, machine, render
 
 if TYPE_CHECKING:
     from coord.server.words.collect import Collector
-    from coord.server.words.facts import ClientsFacts, ServerFacts
+    from coord.server.words.info import ClientsInfo, ServerInfo
 
 NOT_SERVING: Final = "This ZooKeeper instance is not currently serving requests\n"
 
 Format = Callable[[], str]
 Answer = Callable[["Collector"], str | Format]
-"""A listing collects its facts and leaves formatting them for a second step."""
+"""A listing collects its values and leaves formatting them for a second step."""
 
 
-class WordDesk:
+class WordResponder:
     """Answers four-letter words about one node."""
 
     def __init__(self, collector: Collector, allowed: Collection[str]) -> None:
@@ -80,17 +80,17 @@ def _srst(collector: Collector) -> str:
     return "Server stats reset.\n"
 
 
-def _cons(clients: ClientsFacts) -> str:
+def _cons(clients: ClientsInfo) -> str:
     return listings.cons(_lines(clients, brief=False))
 
 
-def _stat(server: ServerFacts, collector: Collector) -> str:
+def _stat(server: ServerInfo, collector: Collector) -> str:
     """Collects the clients too, because the first step has passed over all connections."""
     return render.stat(server, _lines(collector.clients(brief=True), brief=True))
 
 
-def _lines(clients: ClientsFacts, *, brief: bool) -> list[str]:
-    lines = [render.connection(facts, brief=brief) for facts in clients.connections]
+def _lines(clients: ClientsInfo, *, brief: bool) -> list[str]:
+    lines = [render.connection(info, brief=brief) for info in clients.connections]
     return [*lines, *listings.missing(clients.left_out)]
 
 
