@@ -104,12 +104,12 @@ def run(
         if kind_of(config.node.dir) in {"tmpfs", "ramfs"}:
             log.warning("the data directory is in memory: restarting the host erases it")
         audit = sockets.enter_context(wiring.open_audit(config))
-        suspicion = sockets.enter_context(fatal_signals.remembered(config.node.dir))
+        corruption_marker = sockets.enter_context(fatal_signals.remembered(config.node.dir))
         application = Application(
             config,
             parts or Parts(),
             os.environ if environment is None else environment,
-            suspicion,
+            corruption_marker,
             tls,
             audit,
         )
@@ -159,7 +159,7 @@ class Application:
         config: Config,
         parts: Parts,
         environment: Mapping[str, str],
-        suspicion: CorruptionMarker,
+        corruption_marker: CorruptionMarker,
         tls: ServerTls | None = None,
         audit: Audit | None = None,
     ) -> None:
@@ -170,7 +170,7 @@ class Application:
         self._reloading: asyncio.Task[None] | None = None
         self._config = config
         self._parts = parts
-        self._suspicion = suspicion
+        self._corruption_marker = corruption_marker
         self._notifier = Notifier(environment, os.getpid())
         parent = environment.get("COORD_PARENT_FD", "")
         self._parent_fd = int(parent) if parent.isdigit() else None
@@ -484,7 +484,7 @@ class Application:
         damage = damage_of(error)
         code = exit_code_of(damage or error)
         if damage is not None or code == SOFTWARE:
-            self._suspicion.note(str(damage or repr(error)))
+            self._corruption_marker.note(str(damage or repr(error)))
         if full := full_disk(error, self._config.node.dir):
             log.critical("fatal: %s", full, extra={"exit_code": code})
         else:

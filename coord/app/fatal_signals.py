@@ -24,10 +24,10 @@ def remembered(directory: Path) -> Iterator[CorruptionMarker]:
 
     Raises StorageError if nothing can be written there.
     """
-    suspicion = CorruptionMarker(directory)
+    corruption_marker = CorruptionMarker(directory)
     try:
         directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
-        file = suspicion.path.open("ab")
+        file = corruption_marker.path.open("ab")
     except OSError as error:
         if isinstance(error, PermissionError):
             raise StorageError(unwritable(directory)) from error
@@ -38,7 +38,7 @@ def remembered(directory: Path) -> Iterator[CorruptionMarker]:
     with file:
         faulthandler.enable(file)
         try:
-            yield suspicion
+            yield corruption_marker
         finally:
             faulthandler.disable()
             if was_enabled:

@@ -48,7 +48,7 @@ _DISCOVERY_MARGIN_S: Final = 0.3
 
 
 def initial_members(config: Config) -> tuple[InitialMember, ...]:
-    """The founders, as ``bootstrap`` wants them."""
+    """The initial members, as ``bootstrap`` wants them."""
     return tuple(
         InitialMember(NodeId(member.id), member.peer, member.client, member.http)
         for member in config.cluster.initial
@@ -123,7 +123,7 @@ def hello_of(config: Config, store: MemberStore) -> Hello:
 
 
 def _http_of(config: Config) -> str:
-    """Where others reach this node over HTTP: as all founders are told, or where it listens."""
+    """The HTTP address to publish: the one in the initial member list, or else the listener's."""
     listed = next((m for m in config.cluster.initial if m.id == config.node.id), None)
     return listed.http if listed is not None else config.node.http
 

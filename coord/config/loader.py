@@ -244,7 +244,7 @@ def _incomplete_tls(values: Mapping[str, Any]) -> list[str]:
 
 def _advertised(values: Mapping[str, Any], kind: str) -> str:
     """Where others ("peer") or clients ("client") reach this node: as it says itself, as the
-    founders list it, or where it listens."""
+    initial members list it, or where it listens."""
     listed = next((m for m in values["cluster.initial"] if m.id == values["node.id"]), None)
     found = values[f"node.advertise_{kind}"] or (listed and getattr(listed, kind))
     return str(found or values[f"node.{kind}"])

@@ -41,13 +41,15 @@ def test_the_fatal_line_names_a_full_disk(full, tmp_path, caplog):
     """It has no traceback, and the next start does not suspect the data."""
     flags = {"node.id": "1", "node.dir": str(tmp_path), "cluster.initial": "1=127.0.0.1:1"}
     config = load({key: (value, "--set") for key, value in flags.items()}, {}, None)
-    codes, suspicion = [], CorruptionMarker(tmp_path)
+    codes, corruption_marker = [], CorruptionMarker(tmp_path)
 
-    application.Application(config, Parts(exit_now=codes.append), {}, suspicion)._fatal(SHORT_WRITE)
+    application.Application(config, Parts(exit_now=codes.append), {}, corruption_marker)._fatal(
+        SHORT_WRITE
+    )
 
     assert full in caplog.text
     assert not caplog.records[-1].exc_info
-    assert (codes, suspicion.reason()) == ([74], "")
+    assert (codes, corruption_marker.reason()) == ([74], "")
 
 
 def test_a_start_names_a_full_disk(full, tmp_path, monkeypatch):

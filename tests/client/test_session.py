@@ -399,13 +399,13 @@ def test_a_probe_writes_no_tree() -> None:
     (probe,) = world.to_server
     codec = NativeCodec()
     codec.feed(OPENING)
-    folds, stranger = single.store.machine.flushes, Peer(single)
+    flushes, stranger = single.store.machine.flushes, Peer(single)
 
     single.node.gateway.receive(stranger.conn, codec.feed(probe))
 
     (answer,) = stranger.link.received
     assert answer.code == 0
-    assert single.store.machine.flushes == folds
+    assert single.store.machine.flushes == flushes
 
 
 def test_frozen_node_is_noticed_by_an_idle_client() -> None:

@@ -361,7 +361,7 @@ def test_unauthenticated_peers_off_loopback_need_a_flag(changes: dict[str, Any])
 
 @pytest.mark.parametrize("anywhere", ["0.0.0.0", "[::]"])
 def test_a_node_advertises_an_address_of_its_own(anywhere: str) -> None:
-    """One that is to be added is in no list of founders: others would be told where it listens."""
+    """A joining server is not an initial member, so its listening address would be published."""
     added = {
         "node.id": 4,
         "node.peer": f"{anywhere}:2281",

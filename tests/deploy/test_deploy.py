@@ -265,11 +265,11 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     image = (ROOT / "Dockerfile").read_text(encoding="utf-8")
     manifest = MANIFESTS.read_text(encoding="utf-8")
     started = re.search(r" coord (serve(?:.*\n)+?) +env:", manifest)
-    founders = re.search(r"initial: >-\n((?: +\d=.*\n)+)", manifest)
+    initial_members = re.search(r"initial: >-\n((?: +\d=.*\n)+)", manifest)
     assert started is not None
-    assert founders is not None
+    assert initial_members is not None
     environment = dict(re.findall(r"(COORD_\w+)=(\S+)", image))
-    environment |= {"COORD_CLUSTER_INITIAL": founders[1], "COORD_PEERS_INSECURE": "true"}
+    environment |= {"COORD_CLUSTER_INITIAL": initial_members[1], "COORD_PEERS_INSECURE": "true"}
     arguments = " ".join(started[1].split())
     shown = accepted(
         *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-3"),

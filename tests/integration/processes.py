@@ -184,17 +184,17 @@ class Cluster:
 
     def __init__(self, directory: Path, count: int = 3) -> None:
         self.nodes = {n: ServedNode(n, directory / f"node-{n}") for n in range(1, count + 1)}
-        self._founders = tuple(self.nodes.values())
+        self._initial_members = tuple(self.nodes.values())
 
     @property
     def initial(self) -> str:
         """The first members, where they are now."""
-        return initial_members(self._founders)
+        return initial_members(self._initial_members)
 
     @property
     def hosts(self) -> str:
         """Their client addresses."""
-        return ",".join(node.client for node in self._founders)
+        return ",".join(node.client for node in self._initial_members)
 
     def __getitem__(self, node: int) -> ServedNode:
         return self.nodes[node]

@@ -261,7 +261,7 @@ _LOGS: Final = {
     "late-trees": Focus(
         scripts=(
             (
-                Step("fold-error", length_ms=(2_500, 3_000), who="n2"),
+                Step("flush-error", length_ms=(2_500, 3_000), who="n2"),
                 Step("isolate", (50, 250), (900, 1_300), who="n2"),
             ),
         ),

@@ -17,7 +17,7 @@ from tests.sim.plan import Fault, Knobs, Plan
 
 PLAIN: Final[dict[str, Any]] = {
     "knobs": Knobs(),
-    "weather": Conditions(),
+    "network": Conditions(),
     "disk": DiskConditions(),
     "snapshot_ms": 0,
     "drift_ppm": 0,
@@ -49,7 +49,7 @@ FOCUSES: Final[dict[str, Focus]] = {
         length_ms=600,
         plan={
             **_BUSY,
-            "weather": Conditions(
+            "network": Conditions(
                 delay_us_max=40_000, drop_ppm=20_000, duplicate_ppm=150_000, reorder_ppm=150_000
             ),
         },
@@ -121,7 +121,7 @@ FOCUSES: Final[dict[str, Focus]] = {
             "snapshot_ms": 120,
             "fault_ms": 5_000,
             "disk": DiskConditions(write_us_min=20_000, write_us_max=100_000),
-            "weather": Conditions(delay_us_max=20_000, duplicate_ppm=200_000, reorder_ppm=200_000),
+            "network": Conditions(delay_us_max=20_000, duplicate_ppm=200_000, reorder_ppm=200_000),
         },
         knobs={"log_entries_kept": 1, "snapshot_chunk_bytes": 1_000},
     ),

@@ -143,7 +143,7 @@ class Cluster:
                 self._set_up_account(change)
 
     def _is_complete(self) -> bool:
-        """The founders and the observers are members, and each of them is at the plan's level."""
+        """All initial members and observers have joined and reached the plan's feature level."""
         members, plan = self._in_force(), self.plan
         return len(members) == plan.nodes + plan.observers and all(
             it.store is not None and it.store.machine.feature_level == plan.level for it in members
@@ -252,7 +252,7 @@ class Cluster:
 
     def restore_conditions(self) -> None:
         """What the plan has for the phase with faults."""
-        self._set_conditions(self.plan.weather, self.plan.disk)
+        self._set_conditions(self.plan.network, self.plan.disk)
 
     def heal(self) -> None:
         """Undo every fault that lasts, but only for a random majority; good weather from now on."""

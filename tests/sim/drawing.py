@@ -53,7 +53,7 @@ TINY: Final = {
     "log_bytes_min": (500, 5 * _KIB),
     "log_entries_kept": (1, 10),
     "history_entries": (20, 200),
-    "fold_entries": (64, 128),
+    "checkpoint_entries": (64, 128),
     "behind_changes": (1, 30),
     "apply_entries": (1, 5),
     "part_bytes": (1, 200),
@@ -207,17 +207,17 @@ def draw_usual(seed: int) -> Plan:
     plan.session_timeout_ms = stream.choice((1_000, 2_000, 4_000))
     plan.snapshot_ms = stream.choice((0, 0, plan.fault_ms // 10, plan.fault_ms // 30))
     plan.drift_ppm = stream.choice((0, 0, 500))
-    plan.weather.delay_us_max = stream.choice((500, 2_000, 20_000, 60_000))
-    plan.patience_ms = _patience_ms(stream, plan.weather.delay_us_max)
-    plan.weather.break_ppm = stream.choice((0, 0, 500, 3_000))
+    plan.network.delay_us_max = stream.choice((500, 2_000, 20_000, 60_000))
+    plan.patience_ms = _patience_ms(stream, plan.network.delay_us_max)
+    plan.network.break_ppm = stream.choice((0, 0, 500, 3_000))
     for chance in ("drop_ppm", "duplicate_ppm", "reorder_ppm"):
-        setattr(plan.weather, chance, stream.choice((0, 0, 2_000, 20_000)))
+        setattr(plan.network, chance, stream.choice((0, 0, 2_000, 20_000)))
     plan.disk.write_us_max = stream.choice((1_000, 4_000, 30_000))
     plan.core = stream.randrange(PICKS)
     for name, values in TINY.items():
         if stream.random() < 0.5:
             setattr(plan.knobs, name, stream.choice(values))
-    plan.knobs.sample_entries = stream.choice((4, 2, 1)) * plan.knobs.fold_entries
+    plan.knobs.sample_entries = stream.choice((4, 2, 1)) * plan.knobs.checkpoint_entries
     kinds = tuple(kind for kind in FAULTS if stream.random() < KIND_CHANCE)
     plan.faults = draw_faults(stream, kinds, plan.fault_ms)
     return plan

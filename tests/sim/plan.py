@@ -46,7 +46,7 @@ CLASSES: Final = {
 }
 """Kinds of fault by class; each kind is a method of ``nemesis``."""
 FAULTS: Final = tuple(kind for kinds in CLASSES.values() for kind in kinds)
-DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "fold-error")
+DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 """Kinds that are about one thing: they are not in the swarm of drawn plans, whose seeds keep their
 meaning when one is added."""
 MORE_FAULTS: Final = ("tree-lost", "count")
@@ -99,7 +99,8 @@ class Fault:
 @dataclass(slots=True)
 class Knobs:
     """Settings of the product, small here so that limits and their rare branches are met often.
-    The names are those of RaftConfig, SnapshotPolicy and ApplyLimits; those from ``fold_entries``
+    The names are those of RaftConfig, SnapshotPolicy and ApplyLimits; those from
+    ``checkpoint_entries``
     on are constants of the product (see ``tuned`` and ``rare_paths``)."""
 
     max_slice_bytes: int = 1 << 20
@@ -117,11 +118,11 @@ class Knobs:
     history_entries: int = 100_000
     results_after_end_ms: int = 600_000
     """How long it is known what became of an ended session's writes."""
-    fold_entries: int = 1_024
+    checkpoint_entries: int = 1_024
     """Session rows are written, and what is too old is dropped, at multiples of this index; a
     multiple of 64."""
     sample_entries: int = 4_096
-    """Digests are sampled and compared at multiples; a multiple of ``fold_entries``."""
+    """Digests are sampled and compared at multiples; a multiple of ``checkpoint_entries``."""
     behind_changes: int = 4_096
     """The tree is folded into its file after so many changed records."""
     apply_entries: int = 4_096
@@ -191,7 +192,7 @@ class Plan:
     boot_ids: bool = True
     """Machines can tell one boot from the next."""
     knobs: Knobs = field(default_factory=Knobs)
-    weather: Conditions = field(default_factory=Conditions)
+    network: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
 
     def knobs_in_force(self) -> Knobs:
@@ -212,7 +213,7 @@ def from_dict(data: dict[str, Any]) -> Plan:
         "programs": tuple(data.get("programs", PROGRAMS)),
         "faults": tuple(_made(Fault, fault) for fault in data.get("faults", ())),
         "knobs": _made(Knobs, data.get("knobs", {})),
-        "weather": _made(Conditions, data.get("weather", {})),
+        "network": _made(Conditions, data.get("network", {})),
         "disk": _made(DiskConditions, data.get("disk", {})),
     }
     made: Plan = _made(Plan, known)

@@ -114,7 +114,7 @@ def plans(draw: st.DrawFn) -> Plan:
         read_only="reader" in programs,
         boot_ids=draw(st.sampled_from((True, True, False))),
         knobs=draw(_knobs()),
-        weather=draw(_network_conditions()),
+        network=draw(_network_conditions()),
         disk=DiskConditions(write_us_max=draw(st.sampled_from((1_000, 4_000, 30_000)))),
     )
 

@@ -114,7 +114,7 @@ def test_most_clients_wait_until_they_can_have_been_served() -> None:
     hasty = [
         plan
         for plan in plans
-        if plan.patience_ms * US_PER_MS < DELAYS_TO_BE_SERVED * plan.weather.delay_us_max
+        if plan.patience_ms * US_PER_MS < DELAYS_TO_BE_SERVED * plan.network.delay_us_max
     ]
 
     assert 0 < len(hasty) < len(plans) // 5

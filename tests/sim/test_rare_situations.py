@@ -57,7 +57,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
         "seed": 4,
         "programs": ("limited", "limited", "tree", "watcher"),
         "snapshot_ms": 500,
-        "knobs": Knobs(behind_changes=1, fold_entries=64, sample_entries=64),
+        "knobs": Knobs(behind_changes=1, checkpoint_entries=64, sample_entries=64),
         "faults": (
             Fault(500, "count"),
             Fault(1_000, "kill-all"),
@@ -82,7 +82,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
         "seed": 6,
         "programs": ("ephemerals", "register", "holder"),
         "snapshot_ms": 300,
-        "knobs": Knobs(log_entries_kept=1, fold_entries=64, sample_entries=64),
+        "knobs": Knobs(log_entries_kept=1, checkpoint_entries=64, sample_entries=64),
         "fault_ms": 7_000,
         "faults": (
             Fault(300, "upgrade", "n3", pick=ONE),

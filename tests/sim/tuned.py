@@ -25,9 +25,9 @@ from tests.sim.plan import Plan
 def in_force(plan: Plan) -> Iterator[None]:
     """Run with the plan's numbers, and with the next version's code where nodes are upgraded."""
     knobs = plan.knobs_in_force()
-    assert knobs.sample_entries % knobs.fold_entries == 0
+    assert knobs.sample_entries % knobs.checkpoint_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [
-        (retention, "_CHECKPOINT_MASK", knobs.fold_entries - 1),
+        (retention, "_CHECKPOINT_MASK", knobs.checkpoint_entries - 1),
         (state_machine, "_SAMPLE_MASK", knobs.sample_entries - 1),
         (state_machine, "DIGEST_SAMPLE_MS", 0),
         (write_behind, "FLUSH_CHANGES", knobs.behind_changes),

@@ -73,7 +73,7 @@ _OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an exi
 
 
 def digest_of(initial: Sequence[InitialMember]) -> bytes:
-    """Fingerprint of the configured members: founders with different ones must not found."""
+    """Fingerprint of the configured members: initial members with different ones must not found."""
     plain = [(m.id, m.peer, m.client, m.http) for m in sorted(initial, key=lambda m: m.id)]
     return hashlib.blake2b(msgpack.packb(plain), digest_size=CLUSTER_ID_BYTES).digest()
 

@@ -47,7 +47,7 @@ class Hello:
     index: int = 0
     """Last applied index: of two memberships the one known by the further node is newer."""
     membership: Membership = field(default_factory=Membership)
-    """Newest membership this node knows; its founders' as long as nothing was changed."""
+    """Newest membership this node knows; its initial members' as long as nothing was changed."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). Empty while the server
     does not agree to a bootstrap: peers of every release bootstrap only if all digests match."""

@@ -40,7 +40,7 @@ def test_every_flag_is_taken(more: tuple[str, ...]) -> None:
 
 
 def test_members_may_be_given_one_by_one() -> None:
-    """The same founders in another form."""
+    """The same initial members in another form."""
     result = checked(
         "--id", "2", "--data-dir", "d",
         "--member", "1=127.0.0.1:1,127.0.0.1:2", "--member", "2=127.0.0.1:3,127.0.0.1:4",

@@ -44,7 +44,7 @@ def others(*hellos: Hello) -> dict[NodeId, Hello]:
 
 
 def new_cluster() -> NewCluster:
-    """What the three empty founders come to."""
+    """What the three empty initial members come to."""
     decision = decide(hello(1), INITIAL, others(hello(2), hello(3)))
     assert isinstance(decision, NewCluster)
     return decision

@@ -96,6 +96,6 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     "disk-error": _error,
     "disk-full": _full,
     "tree-error": _tree_error,
-    "fold-error": _flush_error,
+    "flush-error": _flush_error,
     "tree-lost": _tree_lost,
 }

@@ -159,7 +159,7 @@ def _lossy(strike: Strike) -> None:
     """Batches are lost, doubled and overtaken everywhere, streams break."""
     cluster, chances = strike.cluster, (0, LOSSY_PPM // 4, LOSSY_PPM)
     cluster.network.conditions = replace(
-        cluster.plan.weather,
+        cluster.plan.network,
         break_ppm=strike.stream.choice(chances) // 10,
         drop_ppm=strike.stream.choice(chances),
         duplicate_ppm=strike.stream.choice(chances),
