@@ -172,14 +172,25 @@ def test_command_line_starts_light() -> None:
 # --- sizes --------------------------------------------------------------------------------------
 
 
+def _code_lines(path, function):
+    """The length of a function without its docstrings and comments."""
+    lines = dict(enumerate(path.read_text(encoding="utf-8").splitlines(), 1))
+    numbers = set(range(function.lineno, function.end_lineno + 1))
+    for node in ast.walk(function):
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            numbers -= set(range(node.lineno, node.end_lineno + 1))
+    return sum(not lines[number].lstrip().startswith("#") for number in numbers)
+
+
 def test_functions_are_short() -> None:
-    """No function, its docstring included, is longer than 70 lines."""
+    """No function has more than 70 lines of code. Explanations may be as long as they need."""
     offenders = [
         f"{_where(path, node)}: {node.name} has {length} lines"
         for path in _sources(*FOLDERS)
         for node in _nodes(path)
         if isinstance(node, Function)
-        and (length := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES_MAX
+        and node.end_lineno - node.lineno >= FUNCTION_LINES_MAX
+        and (length := _code_lines(path, node)) > FUNCTION_LINES_MAX
     ]
 
     _none(offenders, "keep the branching, move the leaves out")
