@@ -90,7 +90,8 @@ class AccountAdmin:
         self._proposal: _Proposal | None = None
 
     def _authorize(self, conn: Connection, owner: str) -> None:
-        """``owner``: the user whose own password or tokens are concerned, if any."""
+        """Raise NoAuthError unless the connection may access accounts. ``owner`` is the user whose
+        own password or tokens are concerned, if any."""
         proven = conn.identities or ()
         is_current = self._store.machine.accounts.is_current(proven, self._clock.wall_ms())
         user = value_of(USER, proven) if is_current and method_of(proven) == "password" else ""
@@ -180,8 +181,11 @@ class AccountAdmin:
             self._scheduler.run(self._propose_first_valid(), named("change accounts"))
 
     def _propose_first_valid(self) -> Steps[None]:
-        """If the accounts change between the steps, apply refuses the command, which names the
-        version that it was authorized by."""
+        """Propose the first queued change that passes validation.
+
+        The command names the version of the accounts that it was checked against. If they change
+        between two steps, apply refuses it and ``on_applied`` queues it again.
+        """
         while self._proposal is None and self._queue:
             request, accounts = self._queue.popleft(), self._store.machine.accounts
             if request.conn.phase is Phase.CLOSED:
@@ -206,7 +210,7 @@ class AccountAdmin:
         self._is_preparing = False
 
     def on_applied(self, applied: Applied) -> None:
-        """An account change from any server was applied."""
+        """Answer or retry this server's proposal if it is the applied change."""
         proposal = self._proposal
         if proposal is None or applied.body != (proposal.nonce,):
             return
@@ -219,16 +223,17 @@ class AccountAdmin:
         self._propose()
 
     def unapplied(self) -> list[bytes]:
-        """The command that a new leader must get."""
+        """Return the pending command, if any, which must be resent to a new leader."""
         return [] if self._proposal is None else [self._proposal.command]
 
     def expire(self) -> None:
-        """Called periodically."""
+        """Abandon the proposal if it is overdue. Called periodically."""
         if self._proposal is not None and self._proposal.deadline_ms <= self._clock.monotonic_ms():
             self.abandon()
 
     def abandon(self) -> None:
-        """Stop waiting: the entry is overdue, or an installed snapshot may contain it."""
+        """Fail the proposal with an unknown outcome. It is overdue, or an installed snapshot may
+        contain it."""
         proposal, self._proposal = self._proposal, None
         if proposal is not None:
             error = ConnectionLostError("no response from the leader; the outcome is unknown")
@@ -266,8 +271,11 @@ def _records(
     expired_ms: int,
     is_principal: Callable[[str], bool],
 ) -> list[dict[str, Any]]:
-    """One more than a page, sorted by name or id. ``user`` selects tokens, and those that expired
-    before ``expired_ms`` are left out."""
+    """Return a page of records sorted by name or id, plus one if more follow.
+
+    A non-empty ``user`` selects that user's tokens. Tokens that expired before ``expired_ms`` are
+    left out.
+    """
 
     def is_listed(token: Token) -> bool:
         return user in ("", token.user) and not 0 < token.expires_ms < expired_ms

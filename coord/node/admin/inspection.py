@@ -62,14 +62,14 @@ class Inspector:
     ) -> None:
         self.sampler = Sampler(context.traffic, context.clock, jitter)
         self.process_info: Callable[[], dict[str, Any]] = dict
-        """What only the process knows: settings, files and the client listener."""
+        """Returns what only ``coord.app`` knows: settings, files and the client listener."""
         self.refused_connections: Callable[[], int] = int
         self._context = context
         self._calls = calls
         self._status = status
         self._is_linked = is_linked
         self._paused = 0
-        """Reports that wait for long ACLs."""
+        """The number of reports whose filtering waits for long ACLs to load."""
         self._log_writes = (
             log_writer.durations if isinstance(log_writer, MeasuredLogWriter) else Histogram(())
         )
@@ -77,7 +77,7 @@ class Inspector:
         self._measured: tuple[int, dict[str, Any]] | None = None
 
     def take_baseline(self) -> None:
-        """Called every BASELINE_MS."""
+        """Record the counters that diagnostics are compared with. Called every BASELINE_MS."""
         self._baselines.append(self._totals())
 
     def report(self, op: int, arguments: dict[str, Any]) -> list[Any]:
@@ -158,7 +158,7 @@ class Inspector:
                 "log_writes": _in_ms(self._log_writes, _less(now.log_writes, before.log_writes)),
                 "loop_lag": _in_ms(context.scheduler.lag_s, _less(now.loop_lag, before.loop_lag)),
                 "limit_hits": dict(now.limit_hits - before.limit_hits),
-                "has_roles": len(accounts.roles) > 1,  # One is built in.
+                "has_roles": len(accounts.roles) > 1,  # One role is built in.
                 "has_open_certificate_users": any(
                     accounts.allows_kerberos(name) and name not in accounts.kerberos
                     for name in accounts.subjects.values()

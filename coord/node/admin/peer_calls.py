@@ -18,7 +18,7 @@ CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 
 Done = Callable[[list[Any] | CoordError], None]
-"""Takes the answer to a call."""
+"""A callback that receives the reply body or the error of a call."""
 
 
 class PeerCalls:
@@ -33,7 +33,8 @@ class PeerCalls:
         self._next_call = 1
 
     def ask(self, conn: Connection, member: NodeId, request: rq.Admin, done: Done) -> None:
-        """Have another server answer, within twice CALL_MS_MAX. Raises LimitError."""
+        """Send a request to another server. ``done`` is called within twice CALL_MS_MAX. Raises
+        LimitError."""
         if len(self._calls) >= CALLS_MAX:
             raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
         call, self._next_call = self._next_call, self._next_call + 1
@@ -41,7 +42,7 @@ class PeerCalls:
         self._driver.post(member, AdminCall(call, request.op, request.arguments))
 
     def on_answer(self, message: AdminAnswer) -> None:
-        """Complete a call, unless it has been given up."""
+        """Complete a call, unless it has already failed or been forgotten."""
         waiting = self._calls.pop(message.call, None)
         if waiting is not None:
             _, done = waiting

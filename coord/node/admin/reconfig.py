@@ -1,7 +1,7 @@
 """Serves ZooKeeper's reconfig request, if enabled, and replies once the change is applied locally.
 
-Servers are identified by id. The addresses in the request stand only until a server has started and
-advertises its own.
+Servers are identified by id. The addresses in the request are used only until a server has started
+and advertises its own.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _PORT: Final = r"[0-9]{1,5}"
 _SERVER: Final = re.compile(
     rf"(server\.)?(?P<id>[0-9]{{1,9}})\s*=\s*(?P<host>{_HOST}):(?P<port>{_PORT})"
     rf":(?P<election_port>{_PORT})(:(?P<role>{PARTICIPANT}|{OBSERVER}))?"
-    # The client address, the TLS client address, or both. One port serves both here.
+    # The client address, the TLS client address, or both. coord serves both on one port.
     rf"(;;?((?P<client_host>{_HOST}):)?(?P<client_port>{_PORT}))?(;(({_HOST}:)?{_PORT})?)?",
     re.IGNORECASE | re.ASCII,
 )
@@ -52,7 +52,7 @@ _VERSION: Final = re.compile(rb"^version=([0-9a-f]+)$", re.MULTILINE)
 
 
 class Reconfigurer:
-    """Serves the requests of one node's connections."""
+    """Serves the reconfig requests of one server's connections."""
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Reconfig,)
 
@@ -73,7 +73,8 @@ class Reconfigurer:
         self._admin.ask_leader(conn, change, partial(self._decided, conn, xid, arguments))
 
     def _checked(self, conn: Connection, request: rq.Reconfig) -> dict[str, Any]:
-        """What is to be changed. In ZooKeeper's order: the version, what is asked for, who asks."""
+        """Validate a request and return the arguments of its MEMBER_CHANGE. The checks are in
+        ZooKeeper's order: the version, the arguments, and then the caller's permission."""
         if not self._is_allowed:
             raise ReconfigDisabledError("reconfig is disabled on this server")
         reader = self._admin.reader
@@ -91,7 +92,8 @@ class Reconfigurer:
     def _decided(
         self, conn: Connection, xid: int, arguments: dict[str, Any], outcome: list[Any] | CoordError
     ) -> None:
-        """The leader has proposed it or refused."""
+        """Handle the leader's answer: report a refusal, or wait until the change is applied
+        here."""
         if conn.phase is Phase.CLOSED:
             return
         if isinstance(outcome, CoordError):
@@ -104,7 +106,11 @@ class Reconfigurer:
     def _await(
         self, conn: Connection, xid: int, votes: dict[int, bool | None], since_ms: int
     ) -> None:
-        """``votes``: for each expected member, whether it is to vote; None if it was not named."""
+        """Poll until the change is applied here, and then reply.
+
+        ``votes`` maps each expected member to whether it is to vote, or to None if the request did
+        not name it.
+        """
         if conn.phase is Phase.CLOSED:
             return
         waited_ms = self._clock.monotonic_ms() - since_ms
@@ -143,7 +149,8 @@ def is_in_force(
 
 
 def wanted(request: rq.Reconfig) -> dict[str, Any]:
-    """Arguments of the MEMBER_CHANGE. Raises BadArgumentsError."""
+    """Translate a reconfig request into the arguments of a MEMBER_CHANGE. Raises
+    BadArgumentsError."""
     if request.members:
         if request.joining or request.leaving:
             raise BadArgumentsError(
@@ -181,7 +188,7 @@ def _split(text: str) -> list[str]:
 
 
 def _servers(text: str) -> list[re.Match[str]]:
-    """Parse lines as /zookeeper/config has them."""
+    """Parse server lines in the format of /zookeeper/config."""
     found = []
     for line in _split(text):
         if line.startswith(("version=", "#")):

@@ -81,19 +81,20 @@ if TYPE_CHECKING:
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 LOG_TAIL_ENTRIES_MAX: Final = 2_000
-"""Each can be a run of its own, which is read and decoded separately."""
+"""Each entry can be an entry batch of its own, which is read and decoded separately."""
 BACKUP_READ_BYTES: Final = 512 * 1_024
 SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_ROWS_AT_ONCE: Final = 500
-"""A page can be far longer: it has all changes that one transaction made to the znode."""
+"""Rows handled in one step. A page can be far longer, because it includes all changes that one
+transaction made to the znode."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
-"""Of the large transactions that one page searches for the znode's changes."""
+"""The bytes of large transactions that one page searches for the znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
-"""Of values; the change that goes beyond is the answer's last."""
+"""The bytes of values on one page. The page ends with the revision that exceeds this."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
-"""Of the stored ACLs that are read for one page, before the size of their ids is known."""
+"""The bytes of stored ACLs that are read for one page, before the size of their ids is known."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``
@@ -101,7 +102,7 @@ RECONFIGURE: Final = "reconfigure"
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.FINALIZE_UPGRADE})
 FOR_BACKUPS: Final = frozenset({rq.BACKUP, rq.BACKUP_READ})
 FOR_OPERATORS: Final = FOR_BACKUPS | LEADER_ONLY | {rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY}
-"""They change the cluster, or show data whatever its ACLs say."""
+"""The requests that change the cluster, or that show data regardless of its ACLs."""
 
 
 class Maintenance(NamedTuple):
@@ -177,7 +178,8 @@ class Admin:
         self.accounts.on_applied(applied)
 
     def call(self, conn: Connection, xid: int, request: rq.Admin) -> None:
-        """Answer now, or once the leader or the snapshot has."""
+        """Authorize a request and answer it, at once or when the work that it waits for
+        completes."""
         try:
             if conn.needs_login and request.op != rq.STATUS:
                 raise NoAuthError(authorization.LOGIN_REQUIRED)
@@ -237,7 +239,8 @@ class Admin:
     def _ask_leader_as_user(
         self, conn: Connection, xid: int, request: rq.Admin, is_current: bool
     ) -> None:
-        """The leader does not check rights, so they must come from current accounts."""
+        """Authorize and forward a user's request after a read round. The leader does not check
+        permissions, so they must be checked here against current accounts."""
         try:
             if not is_current:
                 raise NotLeaderError("this server cannot confirm the user's roles; try again")
@@ -265,7 +268,8 @@ class Admin:
         authorization.require_operator(conn.identities_here, conn.address, self._super_digest)
 
     def ask_leader(self, conn: Connection, request: rq.Admin, done: Done) -> None:
-        """Have it done here or by whoever leads; nobody is told once the client has gone."""
+        """Serve a request on the leader, which may be this server. ``done`` is not called for a
+        forwarded request if its connection closes first."""
         try:
             if self._driver.is_leader:
                 self._serve(conn, request.op, request.arguments, done)
@@ -277,7 +281,8 @@ class Admin:
     def _serve(
         self, conn: Connection | None, op: int, arguments: dict[str, Any], done: Done
     ) -> None:
-        """Raises CoordError or calls ``done``, which for a replicated change may be later."""
+        """Serve a request on this server. Raises CoordError or calls ``done``, which for a
+        replicated change may happen later."""
         if op == rq.FINALIZE_UPGRADE:
             self._features.finalize(done)
             return
@@ -322,7 +327,7 @@ class Admin:
     # --- between nodes --------------------------------------------------------------------------
 
     def on_call(self, peer: NodeId, message: AdminCall) -> None:
-        """A request that another node passed on."""
+        """Serve a request that another server has forwarded."""
         done = partial(self._answer_peer, peer, message.call)
         try:
             if message.op in LEADER_ONLY and not self._driver.is_leader:
@@ -438,7 +443,7 @@ class Admin:
         return [data]
 
     def _do_log_tail(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        """Applied entries from an index on, a page at a time, for checkers and mirrors."""
+        """Return a page of applied log entries, starting at an index, for checkers and mirrors."""
         del conn
         log, applied = self._store.log, self._store.machine.applied_index
         first = Index(_integer(arguments, "from"))
@@ -481,8 +486,12 @@ class Admin:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """An equivalent ``before`` with which ``history`` is quick. Nothing is searched for a
-        caller who may not read the znode. Raises BadArgumentsError, NoAuthError."""
+        """Return a value for ``before`` that selects the same page but lets ``history`` find it
+        quickly.
+
+        Nothing is searched for a caller who may not read the znode. Raises BadArgumentsError,
+        NoAuthError.
+        """
         authorization.require_role(path, READ, who)
         yield from self.reader.load_last_acl(path)
         if not authorization.HistoryAccess(self.reader).may_read(path, who):
@@ -491,7 +500,7 @@ class Admin:
         return (yield from page_start(self._journal, path, head, before))
 
     def _journal(self) -> JournalReader:
-        """Installing a snapshot can replace the reader between two steps."""
+        """Return the current journal. Installing a snapshot can replace it between two steps."""
         return self.reader.journal()
 
     def history(
@@ -503,9 +512,12 @@ class Admin:
         *,
         with_acls: bool = False,
     ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-        """(the rows that ``who`` may see of the newest ``limit`` before a revision, or of fewer if
-        their values are large; the oldest revision looked at, 0: there are no more). Raises
-        NoNodeError, NoAuthError."""
+        """Return a page of a znode's history, and the ``before`` of the next page or 0 at the end.
+
+        The page covers the newest ``limit`` changes before revision ``before``, or fewer if their
+        values are large. Rows that ``who`` may not read are left out. Raises NoNodeError,
+        NoAuthError.
+        """
         authorization.require_role(path, READ, who)
         yield from self.reader.load_last_acl(path)
         today = self.reader.acl(path)
@@ -514,7 +526,8 @@ class Admin:
             if today is None:
                 return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        # As in ``visible_acl``. Only history is read after this, as pauses let the tree change.
+        # As in ``visible_acl``, password hashes need ADMIN under the latest ACL too. It is checked
+        # before the next pause, because the tree can change then. Only history is read after that.
         is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
         head = self.reader.last_revision(path)
         past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
@@ -598,8 +611,11 @@ class Admin:
         }
 
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        """What became of a write, also after its session's end: [outcome, code, revision, body],
-        outcome "applied", "not applied" or "unknown"."""
+        """Return [outcome, code, revision, body] for a write, even after its session has ended.
+
+        The outcome is "applied", "not yet" (the session is still open), "not applied", or "unknown"
+        (the result was discarded).
+        """
         who = conn.identities_here if conn is not None else ()
         session, seq = _integer(arguments, "session"), _integer(arguments, "seq")
         machine = self._store.machine
@@ -627,7 +643,7 @@ class Admin:
             if count % SESSIONS_AT_ONCE == 0:
                 yield
             row = self._store.machine.sessions.get(session)
-            if row is None:  # It ended during a pause.
+            if row is None:  # The session ended during a pause.
                 continue
             room -= row.ephemerals
             if page and room < 0:
@@ -662,9 +678,11 @@ def _has_before(arguments: dict[str, Any]) -> bool:
 def _page(
     past: Iterator[dict[str, Any] | None], limit: int, floor: Callable[[], int]
 ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-    """(rows, the revision before which to go on; 0: there are no more). All changes that one
-    revision made to the path are on one page. ACLs stay packed, and the ids of long ones are left
-    for the caller to count."""
+    """Return a page of rows, and the ``before`` of the next page or 0 at the end.
+
+    All changes that one revision made to the path are on one page. ACLs stay packed, and the caller
+    must count the size of the ids in long ones.
+    """
     rows: list[dict[str, Any]] = []
     size = acl_bytes = 0
     try:
@@ -710,7 +728,8 @@ _PRIVATE: Final = frozenset({"secret_hash", "results"})
 
 
 def _integer(arguments: dict[str, Any], name: str, default: int | None = None) -> int:
-    """A number as ids and revisions are. Raises BadArgumentsError, KeyError if it is missing."""
+    """Return an argument that is an id, a revision or a count. Raises BadArgumentsError, or
+    KeyError if it is missing and has no default."""
     value = arguments[name] if default is None else arguments.get(name) or default
     highest = SESSION_ID_MAX if name in ("session", "after") else REVISION_MAX
     return integer_in(name, value, 0, highest)
@@ -733,7 +752,7 @@ def _addresses(arguments: dict[str, Any]) -> dict[int, Addresses]:
 
 
 def _reconfiguration(arguments: dict[str, Any]) -> tuple[dict[int, bool], list[int], bool]:
-    """(who joins and whether it votes, who leaves, whether the others stay)."""
+    """Return (whether each joining server votes, the leaving ids, whether unnamed members stay)."""
     joining, leaving, keep = arguments["joining"], arguments["leaving"], arguments["keep"]
     if (
         type(joining) is not list

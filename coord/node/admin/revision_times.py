@@ -22,7 +22,10 @@ SKEW_MS: Final = 2_000
 
 
 def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
-    """Raises CompactedError, or BadArgumentsError if a wrong clock makes the answer uncertain."""
+    """Return the revision, up to ``until``, that was current at the Unix time ``time_ms``.
+
+    Raises CompactedError, or BadArgumentsError if a wrong clock makes the answer uncertain.
+    """
     oldest, newest = _row_after(journal, journal.floor), _row_up_to(journal, until)
     if oldest is None or newest is None:
         raise CompactedError("that time is older than the retained history, which is empty")
@@ -66,7 +69,7 @@ def _offset_ms(row: Row) -> int:
 
 
 def _row_after(journal: JournalReader, revision: int) -> Row | None:
-    """The entry of a membership change has no time."""
+    """Return the first row after ``revision`` that has a time. A membership change has none."""
     return next((row for row in journal.rows_after(revision) if row.wall_ms), None)
 
 

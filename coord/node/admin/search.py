@@ -26,15 +26,16 @@ if TYPE_CHECKING:
 
 STEP_ZNODES: Final = 50
 STEP_BYTES: Final = 16 * KIB
-"""Of values that are decoded and searched between two pauses."""
+"""The bytes of values that are decoded and searched between two pauses."""
 PAGE_WORK: Final = 20_000
-"""A znode counts 1, and so does each KiB of its path and value."""
+"""The work limit of a page. A znode counts 1, and so does each KiB of its path and value."""
 _VALUE_WORK: Final = 9
-"""In addition, for reading a value. Matches wait for the end of their page, so it must be short."""
+"""The additional work of reading a value. Pages must be quick, because matches are sent only when
+their page ends."""
 PAGE_BYTES: Final = 256 * KIB
-"""Of matching paths. The path that goes beyond this is the page's last."""
+"""The bytes of matching paths on one page. The page ends with the path that reaches this."""
 CONTEXT_CHARS: Final = 30
-"""Of an excerpt, on each side of the match."""
+"""The characters of an excerpt on each side of the match."""
 
 _Decoder: Final = getincrementaldecoder("utf-8")
 
@@ -42,7 +43,7 @@ _Decoder: Final = getincrementaldecoder("utf-8")
 def search_page(
     reader: Callable[[], TreeReader], path: str, arguments: dict[str, Any], who: authorization.Who
 ) -> Steps[dict[str, Any]]:
-    """One page. Raises BadArgumentsError, NoAuthError, NoNodeError."""
+    """Return one page of matches. Raises BadArgumentsError, NoAuthError, NoNodeError."""
     page, after = _Page(reader, path, arguments, who), cursor_of(arguments, path)
     roots = yield from roots_of(reader, path, who)
     if roots == [path] and reader().stat(path) is None:
@@ -57,7 +58,7 @@ def search_page(
 
 
 class _Page:
-    """Collects matches. What the caller may not read has no effect on where a page ends."""
+    """Collects matches. Values that the caller may not read have no effect on where a page ends."""
 
     def __init__(
         self,

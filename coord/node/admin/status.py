@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member as this node sees it. ``lag`` is in entries, known only to the leader."""
+    """A member as this server sees it. ``lag`` is in entries, and only the leader knows it."""
 
     id: int
     role: str
@@ -37,15 +37,15 @@ class MemberStatus:
     reachable: bool
     lag: int | None
     error: str = ""
-    """Why this server cannot connect to it, if that is known."""
+    """Why this server cannot connect to the member, if that is known."""
     is_silent: bool = False
-    """It does not answer this server's heartbeats. Only the leader knows."""
+    """Whether the member has stopped answering heartbeats. Only the leader knows this."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskStatus:
-    """In bytes. ``log``: what has been written since the newest snapshot. ``free``: what the file
-    system had left when it was last asked."""
+    """Disk usage in bytes. ``log`` counts what has been written since the newest snapshot, and
+    ``free`` is the file system's free space at the last check."""
 
     tree: int
     log: int
@@ -62,7 +62,7 @@ class SnapshotStatus:
 
 @dataclass(frozen=True, slots=True)
 class DigestStatus:
-    """What every member has at the same revision, unless one is wrong."""
+    """The state digest at a revision. It is equal on all members unless one has diverged."""
 
     revision: int
     value: str
@@ -70,7 +70,8 @@ class DigestStatus:
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """Counts are since start; ``why_no_leader`` is empty while there is one."""
+    """The status of one server. Counters start at zero when the process starts, and
+    ``why_no_leader`` is empty while a leader is known."""
 
     node: int
     version: str
@@ -115,13 +116,13 @@ class NodeStatus:
     writes_refused: str = ""
     """Why clients cannot write, in the same form. A shortage on one disk does not stop them."""
     is_stuck: bool = False
-    """Writes to the disk hang or fail."""
+    """Whether writes to the disk hang or fail."""
     directory: str = ""
     link_faults: tuple[LinkFault, ...] = ()
     candidates: tuple[int, ...] = ()
     """Connected servers that wait to be added."""
     instance: str = ""
-    """Random for each process."""
+    """A random identifier of the server's process."""
 
     def as_dict(self) -> dict[str, Any]:
         """Plain values, for the wire and for JSON."""
@@ -162,7 +163,7 @@ class StatusSource(Protocol):
 
 
 def describe(node: StatusSource) -> NodeStatus:
-    """Read everything once."""
+    """Collect a server's current status."""
     raft, machine = node.raft, node.store.machine
     network = node.settings.network_status()
     faults = tuple(network.get("link_faults", ()))
@@ -225,7 +226,7 @@ def write_refusal(node: StatusSource) -> str:
         # A server that has just started knows nothing about the other disks.
         no_majority = "disk: no majority of the voters has enough free space"
         return no_majority if spaces.has_leader_reported else ""
-    # The store names only the disk if both are short.
+    # The store's reason names only the disk if the disk is full and the quota is exceeded too.
     return node.store.space.reason if spaces.has_space else "quota: see storage.quota_bytes"
 
 

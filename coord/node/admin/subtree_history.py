@@ -1,4 +1,5 @@
-"""Lists the znodes of a subtree that changed after a revision, each as it was and as it is.
+"""Lists the znodes of a subtree that changed after a revision, with their former and current
+states.
 
 The server does not remember what it has listed, so a znode can appear on several pages. Its first
 appearance has its state at the revision that was asked for. A page is empty while a large entry is
@@ -44,18 +45,18 @@ if TYPE_CHECKING:
 SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
 JOURNAL_WORK_MAX: Final = 6 * MIB
-"""For one page. Only unusually large rows reach this before SCANNED_MAX."""
+"""The journal work allowed for one page. Only unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
 """Changes of large entries decoded for one page."""
 LISTED_MAX: Final = 60
 """Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
-"""The znode that goes beyond this is the page's last."""
+"""A page ends with the znode that reaches this size."""
 ACL_BYTES: Final = 8 * STEP_BYTES
-"""Of different ACLs that are decoded for one page."""
+"""The bytes of distinct ACLs that are decoded for one page."""
 _LOADS_MAX: Final = 4
-"""For the root's ACL, and a znode's former, latest and parent ACL."""
+"""The most ACL loads for one page: the root's ACL, and a znode's former, latest and parent ACL."""
 ANCESTORS_MAX: Final = 100
 """Nested containers and TTL znodes reported above the root."""
 DELETE_PAUSE_MS_MAX: Final = 30_000
@@ -121,8 +122,8 @@ def changed_since(
     *,
     can_load: bool = False,
 ) -> dict[str, Any]:
-    """One page. Raises BadArgumentsError, CompactedError, NoAuthError, and with ``can_load``
-    UnloadedAclError."""
+    """Return one page of changed znodes. Raises BadArgumentsError, CompactedError, NoAuthError, and
+    with ``can_load`` UnloadedAclError."""
     since, skip, until, time_ms = (
         _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
     )
@@ -193,7 +194,8 @@ def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
 
 
 def _is_inside(change: ChangeRow, root: str) -> bool:
-    """Ephemeral znodes are left out: they are not restored, and come and go during a delete."""
+    """Whether a change is in the subtree. Ephemeral znodes are left out, because a revert does not
+    restore them and they can be created and deleted during a recursive delete."""
     path = change.path
     is_below = root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
     return is_below and not Node.of(change.new or change.old or b"").owner
@@ -269,7 +271,8 @@ class _Page:
         self._acl_bytes = 0
 
     def _admit(self, packed: bytes | None) -> None:
-        """End the page before an ACL that takes too long, unless it would make no progress."""
+        """Count an ACL against the page's budget. Raises BudgetSpentError to end the page before an
+        ACL that takes too long, unless the page would then make no progress."""
         if packed is None or len(packed) <= UNPACED_BYTES_MAX:
             return
         if self._can_load and not self._examined and needs_steps(packed):
@@ -292,7 +295,8 @@ class _Page:
         return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
 
     def add(self, change: ChangeRow, revision: int) -> None:
-        """Raises NoAuthError if the caller may not read a persistent znode that belongs here."""
+        """Add a change. Raises NoAuthError if the page must list a persistent znode that the caller
+        may not read."""
         path = change.path
         if self._recursive and not self.first_change and _is_inside(change, self._root):
             self.first_change = revision
@@ -335,7 +339,7 @@ class _Page:
             self._list_parent(parent_of(path))
 
     def _parent_perms(self, path: str) -> int:
-        """Of CREATE and DELETE, those that the parent's ACL does not deny today."""
+        """Return the CREATE and DELETE permissions that the parent's current ACL does not deny."""
         parent = parent_of(path)
         found = self._reader.acl(parent)
         self._bytes += len(self._reader.packed_acl(parent) or b"")
@@ -346,7 +350,8 @@ class _Page:
         )
 
     def _list_parent(self, path: str) -> None:
-        """The journal has no change for a znode that only gained a child."""
+        """Add an expiring parent to ``parents``. The journal has no change for a znode that only
+        gained a child."""
         record = None if path in self.parents else _expiring_record(self._reader, path)
         if record and self._access.may_read(path, self._who):
             self.parents[path] = self._state(path, record)

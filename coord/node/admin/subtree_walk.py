@@ -38,7 +38,8 @@ def cursor_of(arguments: dict[str, Any], root: str) -> str:
 def roots_of(
     reader: Callable[[], TreeReader], path: str, who: authorization.Who
 ) -> Steps[list[str]]:
-    """``path``, or the grants below it if the caller's roles cover no more. Raises NoAuthError."""
+    """Return the roots of a walk: ``path``, or the grants below it if the caller's roles do not
+    cover ``path`` itself. Raises NoAuthError."""
     if authorization.leads_to_grant(path, who):
         return authorization.grants_below(path, who)  # Every grant below / allows reading.
     authorization.require_role(path, READ, who)
@@ -69,9 +70,12 @@ class SubtreeWalk:
         """By path, the version of an ACL and whether it allows reading."""
 
     def page(self, after: str, visit: Callable[[str, bytes], Steps[bool]]) -> Steps[str | None]:
-        """Visit the znodes behind ``after`` until ``visit`` returns True, and return the next
-        page's ``after``, or None at the end. ``visit`` gets the path and the current record of a
-        znode, which may be unreadable. An ``after`` outside the roots starts the walk again."""
+        """Visit the znodes that follow ``after`` until ``visit`` returns True, and return the next
+        page's ``after``, or None at the end.
+
+        ``visit`` gets the path and the current record of a znode, which may be unreadable. An
+        ``after`` outside the roots starts the walk again.
+        """
         roots = self._roots
         start = next((at for at, it in enumerate(roots) if after and is_inside(after, it)), None)
         if start is None:
@@ -93,8 +97,11 @@ class SubtreeWalk:
         return None
 
     def _decide_ancestors(self, path: str, after: str) -> Steps[None]:
-        """The walk checks the ACLs from ``path`` down to ``after`` at once when it resumes. There
-        can be more long ones than are cached, so each is decided here as soon as it is loaded."""
+        """Check the ACLs from ``path`` down to ``after`` in steps, and cache the decisions.
+
+        The walk needs all of them without a pause when it resumes. There can be more long ACLs than
+        the ACL cache holds, so each is checked as soon as it is loaded.
+        """
         for name in [*after[len(path) :].lstrip("/").split("/"), ""]:
             packed = self._reader().packed_acl(path)
             if packed is None:

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from coord.store.tables.journal_rows import ChangeRow
 
 STEP_WORK: Final = 250
-"""A znode, a change and a lookup of an ACL each count 1, and so does each KiB of a record."""
+"""Work between two pauses. A znode, a change, an ACL lookup and each KiB of a record count 1."""
 _DELETED_WORK: Final = 4
-"""In addition, for finding the last ACL of a deleted znode."""
+"""The additional work of finding the last ACL of a deleted znode."""
 PAGE_WORK: Final = 10_000
 PAGE_BYTES: Final = 256 * KIB
-"""Of paths. The path that goes beyond this is the page's last."""
+"""The bytes of paths on one page. The page ends with the path that reaches this."""
 
 Cursor = dict[str, Any]
 """The arguments that select a page."""
@@ -45,11 +45,12 @@ Cursor = dict[str, Any]
 def usage_page(
     reader: Callable[[], TreeReader], path: str, arguments: dict[str, Any], who: authorization.Who
 ) -> Steps[dict[str, Any]]:
-    """One page. Raises BadArgumentsError, NoAuthError."""
+    """Return one page of sizes. Raises BadArgumentsError, NoAuthError."""
     depth = integer_in("depth", arguments.get("depth", 1), 0, DEPTH_MAX)
     page = _Page(reader, path, depth, who)
     roots = yield from roots_of(reader, path, who)
-    page.is_partial = roots != [path]  # Whether anything else exists is not the caller's to know.
+    # The flag must not reveal whether znodes exist outside the caller's grants.
+    page.is_partial = roots != [path]
     following: Cursor | None
     if arguments.get("since") is None:
         start = cursor_of(arguments, path)
@@ -78,11 +79,12 @@ class _Page:
         self._reader = reader
         self._root = root
         self._slashes = join(root, "").count("/") + depth - 1
-        """In a path at the depth limit."""
+        """The number of slashes in a path at the depth limit."""
         self._who = who
         self._path_bytes = self._work = self._paused_at = 0
         self._readable: dict[str, bool] = {}
-        """The verdicts of ``_may_read_history``. They concern only changes older than the page."""
+        """Cached results of ``_may_read_history``. They are used only for changes older than the
+        page."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""
@@ -161,7 +163,8 @@ class _Page:
         return self._readable[path]
 
     def _allows(self, path: str, packed: bytes) -> Steps[bool]:
-        """Callers skip this for the open ACL, b"", since they have already checked the roles."""
+        """Whether a packed ACL allows reading. Callers skip this for the open ACL, b"", since they
+        have already checked the roles."""
         yield from self._reader().acl_loader.load(packed)
         return authorization.allows(path, unpack(packed), READ, self._who)
 
