@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Context:
-    """It is built before the handlers and passed to their constructors."""
+    """The objects that the request handlers share. Each handler's constructor receives it."""
 
     def __init__(
         self,
@@ -45,7 +45,8 @@ class Context:
         self.events = events
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
-        """By session. Invariant: ATTACHED or silenced, and of the newest generation known here."""
+        """The connection of each session. Invariant: it is ATTACHED or silenced, and has the newest
+        generation that this server has applied."""
         self.tree = CurrentTree(driver.store)
         self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
         self.traffic = NodeTraffic(clock)

@@ -1,8 +1,12 @@
-"""Serves each connection's requests in session order.
+"""Serves each connection's requests in session order (guarantee 3 in docs/guide/guarantees.md).
 
-This is guarantee 3 in docs/guide/guarantees.md: a session's writes are proposed in the order sent.
-A read runs once the session's earlier writes are applied here, and delays later writes until it is
-served. Ordinary requests need no task, future or callback.
+A session's writes are proposed in the order sent, without waiting for each other's results. A read
+waits until the session's earlier writes are applied on this server, so that it sees them. Later
+writes are not proposed until the read is served. Otherwise they could be applied in the same batch
+as the earlier ones, and the read would see them too. A linearizable read also waits for its read
+round.
+
+Ordinary requests need no task, future or callback.
 """
 
 from __future__ import annotations
@@ -38,7 +42,8 @@ if TYPE_CHECKING:
 
 READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
 SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
-"""Admin requests whose answers must not be ahead of a stream that is catching up."""
+"""Admin requests whose replies reflect the tree. They must not overtake a stream that is catching
+up."""
 REQUESTS_AT_ONCE: Final = 16
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
@@ -59,7 +64,7 @@ class Service(Protocol):
 
 
 class Dispatcher:
-    """Passes each request to its handler as soon as the session's order and the time allow."""
+    """Passes each request to its handler as soon as session order and the time slice allow."""
 
     def __init__(
         self,
@@ -104,8 +109,10 @@ class Dispatcher:
         if conn.phase is Phase.ATTACHED:
             self._liveness.heard(conn.session)
             if conn.is_zookeeper and silent_ms > conn.timeout_ms:
-                # The session may be ending without this server's knowledge, and a reply would say
-                # that it lives. A new handshake asks the log.
+                # The client was silent for longer than its timeout, so the leader may be expiring
+                # the session. ZooKeeper pings are answered without asking the leader, and a reply
+                # would tell the client that its session is alive. Closing forces a new handshake,
+                # which the log orders before or after the expiry.
                 self._replies.close(conn)
                 return
         traffic = conn.traffic
@@ -139,6 +146,7 @@ class Dispatcher:
     def _other(
         self, conn: Connection, kind: type, xid: int, request: Any, seq: int, acked: int
     ) -> None:
+        """Handle a request that the fast paths of ``receive`` cannot serve."""
         if not conn.is_served:
             return
         if conn.phase is Phase.READ_ONLY and kind in read_only.REFUSED:
@@ -171,11 +179,11 @@ class Dispatcher:
             self._queue(conn, xid, request, seq, acked)
 
     def _may_overtake(self, conn: Connection, request: rq.Admin) -> bool:
-        """An admin call overtakes the session's reads and writes if the server has time for it.
-        It never overtakes a login, which decides what it may do.
+        """Whether an admin request may be served ahead of the session's queued reads and writes.
 
-        Clients probe a silent server with MEMBERS and leave if it is not answered, so that call
-        also overtakes jobs.
+        It may if the time slice has not ended. It never overtakes a login, which decides its
+        permissions. Clients probe a silent server with MEMBERS and disconnect if there is no reply,
+        so that request also overtakes jobs.
         """
         if conn.is_logging_in or conn.pause_reasons & _OUTPUT_WAITS:
             return False
@@ -226,6 +234,11 @@ class Dispatcher:
         self._replies.flush()
 
     def _is_due(self, conn: Connection) -> bool:
+        """Whether the first queued request can be served now.
+
+        A write may follow the writes in flight at once, unless it is deferred. Any other request
+        waits until they are answered and its read round, if it has one, is confirmed.
+        """
         if not conn.waiting:
             self._rounds.readers.pop(conn, None)
             return False
@@ -261,7 +274,7 @@ class Dispatcher:
             yield None
 
     def _serve_first(self, conn: Connection, burst: int) -> int:
-        """``burst`` is passed through as in ``_read``."""
+        """Serve the first queued request. ``burst`` and the result are as in ``_read``."""
         xid, request, seq, acked, _ = conn.waiting.popleft()
         kind = type(request)
         if kind in READS or (kind is rq.Sync and not conn.needs_login):
@@ -286,8 +299,11 @@ class Dispatcher:
             self._replies.refuse(conn, xid, error)
 
     def _read(self, conn: Connection, xid: int, request: Any, burst: int) -> int:
-        """``burst`` and the result count the bytes of unflushed replies. They are flushed in time
-        for a full socket to pause the connection."""
+        """Serve a read. ``burst`` and the result count the bytes of unflushed replies.
+
+        Replies are flushed once they exceed REPLY_BURST_BYTES, so that a full socket pauses the
+        connection before more are produced.
+        """
         if conn.is_confined:
             refusal = screened(conn, request)
             if isinstance(refusal, NoAuthError):
@@ -316,6 +332,7 @@ class Dispatcher:
 
 
 def _needs_round(request: Any) -> bool:
+    """Whether a request must reflect every write that was acknowledged before it arrived."""
     kind = type(request)
     if kind in READS:
         return bool(request.level == _LINEARIZABLE)

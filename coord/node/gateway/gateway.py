@@ -1,4 +1,4 @@
-"""Builds the request handlers, and manages the life of client connections."""
+"""Builds the request handlers, and opens and closes client connections."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Gateway:
         self.scheduler = context.scheduler
         self.replies = context.replies
         self.reports = JobQueue(context.scheduler)
-        """Monitoring requests, which pass over all connections or sessions."""
+        """Serializes the jobs of monitoring requests, which scan all connections or sessions."""
         self.audit = audit
         self.draining = False
         self._events = context.events
@@ -145,7 +145,7 @@ class Gateway:
         self.replies.close(conn)
 
     def lost(self, conn: Connection) -> None:
-        """Release what a closed connection holds. Its writes in flight may still commit."""
+        """Release the resources of a closed connection. Its writes in flight may still commit."""
         if conn.is_lost:
             return
         conn.is_lost = True
@@ -176,7 +176,7 @@ class Gateway:
         self.replies.abandon(self.connections, reason, message)
 
     def close_idle(self) -> None:
-        """End the connections that have no session and neither ask nor wait for anything."""
+        """Close the idle connections that have no session, unanswered request or watch."""
         since_ms = self.liveness.now_ms - SESSIONLESS_IDLE_MS_MAX
         idle = [
             conn
@@ -190,7 +190,7 @@ class Gateway:
 
     @property
     def needs_ticks(self) -> bool:
-        """Writes or handshakes are in progress."""
+        """Whether writes or handshakes are in progress."""
         return self.window.writes_in_flight > 0 or self.attachments.has_waiting
 
     def tick(self) -> None:

@@ -1,6 +1,8 @@
 """Handles each applied batch: events first, then results, then the requests that waited for them.
 
-A revision's events therefore precede any reply that reflects it.
+This order makes a revision's events precede any reply that reflects it (guarantee 3 in
+docs/guide/guarantees.md). If the batch changes accounts, the affected connections are authorized
+again before any of its events is delivered.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ if TYPE_CHECKING:
     from coord.store.apply.applied import Applied, AppliedBatch
 
 REVIEWED_AT_ONCE: Final = 24
-"""Connections that an account change affects, in one step."""
+"""The number of connections that are checked in one step after an account change."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 
 
@@ -57,7 +59,7 @@ class Results:
         self._on_account_change = on_account_change
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Answer and notify, with one socket write per client."""
+        """Send a batch's events and replies, and serve the requests that it has unblocked."""
         self._tree.reader.refresh()
         revoked = self._publish(batch)
         self._writer.on_applied(batch)
@@ -96,8 +98,11 @@ class Results:
         return revoked
 
     def _end_revoked(self, affected: dict[Connection, Who]) -> Steps[None]:
-        """Review many connections. Events wait for that: a connection without grants would miss
-        some, and its client would resume after those."""
+        """Close the revoked connections among many affected ones, in steps.
+
+        Event delivery waits for this. Otherwise the events that a revoked connection may no longer
+        read would be skipped, and its client would later resume its watches after them.
+        """
         pairs = iter(affected.items())
         for _ in range(0, len(affected), REVIEWED_AT_ONCE):
             yield

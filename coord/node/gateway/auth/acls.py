@@ -20,11 +20,12 @@ ADDED_ENTRY_BYTES: Final = 128
 
 
 def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, Any]:
-    """The write with its ACLs as the tree stores them, or with the reason why they name nobody:
-    the tree refuses that in its turn. Pauses after about ACL_ENTRIES_AT_ONCE entries.
+    """Return the write with its ACLs in the form that the tree stores.
 
-    Raises TooLargeError as soon as they exceed the largest write, because ``auth`` can make a
-    short request grow a thousandfold.
+    An invalid ACL is replaced by an error message, so that apply refuses the operation in log
+    order. The generator pauses after about ACL_ENTRIES_AT_ONCE entries. It raises TooLargeError as
+    soon as the ACLs exceed the size limit of a write, because the scheme ``auth`` can make a short
+    request grow a thousandfold.
     """
     is_multi = type(request) is rq.Multi
     operations = list(request.operations) if is_multi else [request]

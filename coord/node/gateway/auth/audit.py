@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 Record = dict[str, Any]
 
 TEXT_CHARS_MAX: Final = 4_096
-"""Longer text is cut: a request that is refused for its size must not fill the log."""
+"""Longer text is shortened, so that an oversized request cannot fill the audit log."""
 ITEMS_MAX: Final = 256
 _DENIALS: Final = frozenset({NoAuthError.code, AuthFailedError.code})
 _WRITES: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "reconfig"})
@@ -52,6 +52,7 @@ _ADMIN_ARGUMENTS: Final = frozenset({
     "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "through", "to",
     "ttl_ms",
 })  # fmt: skip
+"""The arguments of administrative calls that may be recorded."""
 _TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
 _FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")
 _OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
@@ -129,7 +130,7 @@ def clip(text: str) -> str:
 
 
 def who(identities: Iterable[Identity]) -> list[str]:
-    """``scheme:name`` of each identity, without password hashes."""
+    """Return ``scheme:name`` for each identity, without password hashes."""
     # The "name" of a digest credential without a colon is the whole credential.
     safe = [
         (scheme, "" if scheme == "digest" and is_digest_of(name.partition(":")[0], name) else name)
@@ -215,7 +216,7 @@ def _entry(entry: Acl) -> str:
 
 
 def _name_created(what: Record, request: Any, body: Any) -> None:
-    """Replace the prefix of a sequential znode with the path that it got."""
+    """Replace the requested prefix of each sequential znode with the path that was created."""
     if type(request) is rq.Create:
         what["path"] = body[0]
     elif type(request) is rq.Multi:

@@ -47,8 +47,8 @@ def screened(conn: Connection, request: Any) -> Any:
 
 
 def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
-    """The packed Stat; None unless ``path`` is only an ancestor of granted paths. Raises
-    NoNodeError, NoAuthError."""
+    """Return the packed Stat of an ancestor of a granted path, or None if the caller's roles cover
+    ``path`` itself or nothing below it. Raises NoNodeError, NoAuthError."""
     if not authorization.leads_to_grant(path, who):
         return None
     found = reader.acl(path)
@@ -61,7 +61,10 @@ def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> byte
 def ancestor_page(
     exists: Callable[[str], object], path: str, names: list[str], after: str, limit: int
 ) -> tuple[list[str], bool]:
-    """(those of ``names_toward_grants`` that exist, whether more follow). 0 is no limit."""
+    """Return a page of the ``names`` that exist below ``path``, and whether more follow.
+
+    ``names`` comes from ``names_toward_grants``. A ``limit`` of 0 means no limit.
+    """
     page: list[str] = []
     stem = join(path, "")
     for name in names:

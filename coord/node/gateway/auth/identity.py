@@ -28,7 +28,7 @@ from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
 
 USER_BYTES_MAX: Final = 512
-"""A proven identity travels with every write of its connection."""
+"""Limited because a connection's identities are stored in each of its writes."""
 
 
 def digest_of(credential: str, algorithm: str = "sha1") -> str:
@@ -49,10 +49,11 @@ def is_digest_of(credential: str, digest: str) -> bool:
 def prove(
     scheme: str, credential: bytes, super_digest: str, algorithm: str = "sha1"
 ) -> tuple[Identity, ...]:
-    """The identities that a credential proves; () for ip, which the connection has proven.
+    """Return the identities that a credential proves. Raises AuthFailedError.
 
-    ``super_digest``: digest id of the super user, empty: there is none. It may use any algorithm,
-    so that a change of ``algorithm`` cannot lock the operator out. Raises AuthFailedError.
+    The scheme ``ip`` adds none, because every connection has the identity of its address.
+    ``super_digest`` is the superuser's digest id, or empty if there is no superuser. It may use any
+    algorithm, so that a change of ``algorithm`` cannot lock the operator out.
     """
     if scheme == "ip":
         return ()
@@ -69,11 +70,13 @@ def prove(
 def resolve_acl_in_steps(
     acl: tuple[Acl, ...], identities: Sequence[Identity], *, is_zookeeper: bool
 ) -> Generator[None, None, tuple[Acl, ...] | str]:
-    """The ACL as it is stored: duplicates gone, ``auth`` replaced by the caller's identities.
-    ZooKeeper keeps the duplicates that this replacement produces.
+    """Return the ACL in its stored form, pausing after every LOADED_AT_ONCE entries.
 
-    Returns a text, the reason, if it is not valid: what ``Create.acl`` carries to its refusal.
-    Pauses after every LOADED_AT_ONCE entries.
+    Duplicates are removed, and ``auth`` entries are replaced by the caller's identities. For a
+    ZooKeeper client, duplicates that this replacement produces are kept, as in ZooKeeper.
+
+    For an invalid ACL the result is an error message. It is stored in the operation's ``acl``
+    field, and apply refuses the operation with it.
     """
     if acl == OPEN:
         return OPEN
@@ -108,7 +111,7 @@ def _is_valid(entry: Acl) -> bool:
         case "world":
             return entry.id == "anyone"
         case "digest":
-            # ZooKeeper splits at every colon and forgets empty parts at the end.
+            # ZooKeeper splits the id at every colon and drops trailing empty parts.
             return entry.id.rstrip(":").count(":") == 1
         case "ip":
             return is_network(entry.id)
@@ -121,7 +124,7 @@ def _is_valid(entry: Acl) -> bool:
 
 
 def user_names(identities: Sequence[Identity]) -> list[Identity]:
-    """(scheme, user name) of each identity, without hashes of passwords: what WhoAmI replies."""
+    """Return (scheme, user name) for each identity, without password hashes, as whoAmI does."""
     return [
         (scheme, name.partition(":")[0] if scheme == "digest" else name)
         for scheme, name in identities

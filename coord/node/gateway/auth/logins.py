@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from coord.node.gateway.context import Context
 
 IDENTITIES_MAX: Final = 256
-"""Per connection: they travel with each of its writes."""
+"""The limit per connection, whose identities are stored in each of its writes."""
 LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
 credentials only after their session is open, and a person may have to type them."""
 LOG_INTERVAL_MS: Final = 1_000
-"""A client of another ensemble keeps reconnecting."""
+"""Limits the warnings about clients of another ensemble, which keep reconnecting."""
 
 Affected = tuple[Connection, authorization.Who]
 """A connection, and its identities and grants before a change of the accounts."""
@@ -54,9 +54,11 @@ class Logins:
         self._replies = context.replies
         self._propose = context.forwarder.forward
         self._accounts: Accounts | None = verifier.accounts()
-        """The version that all connections are authorized by. None: they differ."""
+        """The accounts by which all connections are authorized, or None if their versions
+        differ."""
         self._identified: dict[Connection, tuple[str, ...]] = {}
-        """With the account records that each depends on."""
+        """The connections that have identities, each with the account records that it depends
+        on."""
         self._anonymous: dict[Connection, int] = {}
         """Login deadlines, earliest first. Empty unless a login is required."""
         self._expiries: dict[Connection, int] = {}
@@ -84,7 +86,7 @@ class Logins:
         self.verifier.verify(request, conn.address, done, logged_in=logged_in)
 
     def _check_ensemble(self, conn: Connection, xid: int, name: str) -> None:
-        """The client names the cluster that it means to reach. This proves no identity."""
+        """Refuse a client that names an ensemble other than this one. No identity is added."""
         names = self._settings.ensemble_names
         if not name or not names or name in names:
             self._replies.reply(conn, xid)
@@ -95,7 +97,8 @@ class Logins:
             log.warning("refused a client that expects another ensemble", extra=fields)
         error = AuthFailedError("this server belongs to another ensemble")
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
-        if not conn.is_zookeeper:  # After AuthFailed, its client would not try another server.
+        # A ZooKeeper client that receives AuthFailed would not try another server.
+        if not conn.is_zookeeper:
             self._replies.send(conn, refusal)
         self._replies.close(conn)
 
@@ -108,7 +111,8 @@ class Logins:
             self.adopt(conn, outcome)
         except CoordError as error:
             if isinstance(error, OverloadedError) and conn.is_zookeeper:
-                self._anonymous.pop(conn, None)  # The client comes back to this session.
+                # Keep the session, since the client will reconnect.
+                self._anonymous.pop(conn, None)
                 conn.codec.error(xid, 0, error)  # Not sent, but the audit log records it.
             else:
                 self._replies.refuse(conn, xid, error)
@@ -120,7 +124,7 @@ class Logins:
         self._replies.resume(conn, Pause.LOGIN)
 
     def certificate(self, conn: Connection, subject: str) -> None:
-        """The connection has presented a verified client certificate."""
+        """Add the identities of a client certificate that TLS has verified."""
         self.adopt(conn, self.verifier.certificate(subject))
 
     def sasl(self, conn: Connection, name: str, check: Callable[[bytes], bool]) -> bytes:
@@ -144,11 +148,13 @@ class Logins:
         return True
 
     def postpone(self, conn: Connection) -> None:
-        """Keep the session of a client whose login was not checked, because it comes back."""
+        """Keep the session of a client whose login could not be checked, since it will
+        reconnect."""
         self._anonymous.pop(conn, None)
 
     def adopt(self, conn: Connection, proven: Proven) -> None:
-        """Add identities; a login replaces the previous one. Raises AuthFailedError."""
+        """Add identities to a connection. A user's login replaces the previous user's. Raises
+        AuthFailedError."""
         if not proven:
             return
         known = conn.identities or ()
@@ -161,7 +167,7 @@ class Logins:
             raise AuthFailedError(why).at_limit("identities")
         conn.identities = identities
         self._identified[conn] = dependencies_of(identities)
-        if self.verifier.accounts() is not self._accounts:  # A snapshot has replaced them.
+        if self.verifier.accounts() is not self._accounts:  # A snapshot has replaced the accounts.
             self._accounts = None
         if expiry_ms := self.verifier.accounts().expiry_ms(proven):
             self._expiries[conn] = expiry_ms
@@ -183,8 +189,9 @@ class Logins:
     # --- revocation -----------------------------------------------------------------------------
 
     def take_affected(self) -> dict[Connection, authorization.Who]:
-        """The connections whose accounts have changed since the last call. From now on they are
-        judged by the new ones. The caller must pass them to ``revoked`` before it sends events."""
+        """Return the connections whose accounts have changed since the last call, with their old
+        grants. Their next access check uses the new accounts. The caller must pass them to
+        ``revoked`` before it sends events."""
         accounts = self.verifier.accounts()
         if accounts is self._accounts:
             return {}
@@ -200,7 +207,7 @@ class Logins:
         }
 
     def revoked(self, affected: Iterable[Affected]) -> list[Connection]:
-        """Those that have lost their credential or some of their grants."""
+        """Return the connections that have lost their credential or some of their grants."""
         accounts, wall_ms = self.verifier.accounts(), self._clock.wall_ms()
         return [
             conn

@@ -39,9 +39,10 @@ def _source_of_host(text: str) -> str:
 
 
 class Throttle:
-    """A password is charged before its check, so that parallel guesses count too.
+    """The token buckets of one server.
 
-    The name is None for a Kerberos token, which reveals its user only if it is valid.
+    A password attempt is charged before its check completes, so that parallel guesses count too.
+    ``name`` is None for a Kerberos token, which reveals its user only if it is valid.
     """
 
     def __init__(self) -> None:
@@ -75,7 +76,7 @@ class Throttle:
             del self._full_ms[next(iter(self._full_ms))]
 
     def refund(self, source: str, name: str) -> None:
-        """The guess that was charged is correct."""
+        """Undo the charge for a password that turned out to be correct."""
         for key, rate in self._buckets(source, name):
             if key in self._full_ms:
                 self._full_ms[key] -= rate.interval_ms

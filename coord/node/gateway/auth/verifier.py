@@ -73,9 +73,11 @@ class Verifier:
         self._throttle = Throttle()
         self._cache_key = b""
         self._verdicts: dict[_Key, bool] = {}
-        """HTTP Basic sends its password with every request, and clients reconnect in crowds. Wrong
-        passwords are kept too: a client that repeats an outdated one is not guessing."""
+        """Cached results of password checks. HTTP Basic sends its password with every request, and
+        many clients reconnect at once. Wrong passwords are cached too, because a client that
+        repeats an outdated password is not guessing."""
         self._checking: dict[_Key, list[Callable[[bool], None]]] = {}
+        """The callbacks that wait for each password check in progress."""
 
     def accounts(self) -> Accounts:
         """Return the current users, roles and tokens."""
@@ -99,7 +101,8 @@ class Verifier:
         return ((X509, subject), *(login(name, "certificate") if name else ()))
 
     def sasl(self, address: str, name: str, check: Callable[[bytes], bool]) -> tuple[bytes, Proven]:
-        """The user's secret that passes ``check``. Raises AuthFailedError, OverloadedError."""
+        """Return the user's secret that passes ``check``, and the identities that it proves. Raises
+        AuthFailedError, OverloadedError."""
         source, user, name = source_of(address), self.accounts().users.get(name), name[:256]
         try:
             self._throttle.check(source, name, self._clock.monotonic_ms())
@@ -184,7 +187,8 @@ class Verifier:
             if self._settings.kerberos_require_account:
                 return f"{name} is not a user, and auth.kerberos_require_account is set"
         elif not accounts.allows_kerberos(name):
-            # It cannot continue without roles either, because ACLs would take it for the user.
+            # A login without roles is unsafe too, because ACLs would match the principal as the
+            # user.
             return (
                 f"Kerberos is not enabled for user {name}, who has a password. If the principal is"
                 f" that user's, run `coord user update {shlex.quote(name)} --kerberos`"
@@ -226,7 +230,11 @@ class Verifier:
         self._scheduler.run(one_step(partial(then, result)), named("Auth"))
 
     def _reject(self, attempt: _Attempt, seen: Accounts, reason: str) -> None:
-        """Catch up first: the credential may be newer than this server's state."""
+        """Refuse a credential, but only after waiting for a read round.
+
+        The credential may be newer than the accounts that this server has applied. If they change
+        during the wait, the credential is checked once more.
+        """
 
         def decide(_is_confirmed: bool) -> None:
             if attempt.is_retry or self.accounts() is seen:
@@ -237,7 +245,8 @@ class Verifier:
         self._rounds.wait(partial(self._continue, decide))
 
     def _token(self, attempt: _Attempt) -> Proven | None:
-        """Not throttled, because a token cannot be guessed. None: rejected."""
+        """Check a token. Tokens cannot be guessed, so there is no throttling. None means that
+        ``_reject`` completes the attempt."""
         accounts, secret = self.accounts(), attempt.request.credential
         key = passwords.token_id(secret)
         token = accounts.tokens.get(key)
@@ -249,7 +258,7 @@ class Verifier:
         return login(token.user, "token", key)
 
     def _password(self, attempt: _Attempt) -> Proven | None:
-        """None: the check continues in the background."""
+        """Check a password. None means that a callback completes the attempt."""
         (scheme, credential), source = attempt.request, attempt.source
         algorithm = self._settings.digest_algorithm
         digest = prove(scheme, credential, self._settings.super_digest, algorithm)

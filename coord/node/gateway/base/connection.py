@@ -45,9 +45,9 @@ class Pause(IntEnum):
     REPLAY = 16
     """A resumed watch stream is catching up."""
     JOB = 32
-    """A job serves a long request, or the requests that found no time on arrival."""
+    """A job is serving a long request, or requests that arrived after the time slice ended."""
     CLOSED = 128
-    """The connection is closed, or waits for its turn to be closed. Requests are dropped."""
+    """The connection is closed, or a job will close it. Requests are dropped."""
     LOGIN = 256
     """A credential is being checked."""
     EVENTS = 512
@@ -60,7 +60,7 @@ yet. It is a bare tuple because every write makes one."""
 
 
 class Waiting(NamedTuple):
-    """A request held back by the order of its session, or a linearizable read in its round."""
+    """A request that waits for earlier requests of its session, or for the read round ``round``."""
 
     xid: int
     request: Any
@@ -76,7 +76,7 @@ _WEIGHED_ITEMS_MAX: Final = 2_000
 
 
 def _bytes_of(value: Any) -> int:
-    """About what a request, or a part of one, takes."""
+    """Estimate the size of a request, or of one of its fields."""
     if isinstance(value, str | bytes):
         return len(value)
     if not isinstance(value, tuple):
@@ -87,9 +87,10 @@ def _bytes_of(value: Any) -> int:
 class Connection:
     """State of one client connection. Only its own methods change its phase and pause reasons.
 
-    Invariant: ``waiting`` holds only requests that came after everything in ``in_flight``; a
-    read in it therefore runs when ``in_flight`` is empty, and a write behind a read is not
-    proposed before that read is served (guarantee 3 in docs/guide/guarantees.md).
+    Invariant: every request in ``waiting`` arrived after every write in ``in_flight``. A queued
+    read is served only when ``in_flight`` is empty, and the writes behind it are proposed only
+    after that. A read therefore sees its session's earlier writes and none of its later ones
+    (guarantee 3 in docs/guide/guarantees.md).
     """
 
     __slots__ = (
@@ -134,70 +135,75 @@ class Connection:
         self.link = link
         self.codec = codec
         self.is_zookeeper = codec.is_zookeeper
-        """The node numbers its writes; an overload lets it wait; it ends without explanations."""
+        """For a ZooKeeper client, the server assigns the sequence numbers of writes, delays writes
+        instead of refusing them when overloaded, and closes the connection without a notice."""
         self.address = address
         self.client = ""
         self.phase = Phase.NEW
         self.is_leaving = False
-        """It was silenced while the request to close its session was next in line."""
+        """Whether the first queued request was a close when the connection was silenced."""
         self.is_lost = False
-        """Its link has ended, and the gateway has released what it held."""
+        """Whether the link has ended and the gateway has released the connection's resources."""
         self.session = NO_SESSION
         self.generation = 0
         self.handshake = b""
-        """Under which its open or attach is on its way through the log."""
+        """The key of the pending open or attach command in ``Attachments``."""
         self.timeout_ms = 0
         self.heard_ms = 0
-        """When something came from it last, or reading it was taken up again. As of a tick."""
+        """When the last request arrived or reading was resumed, as of the latest tick."""
         self.identities: tuple[Identity, ...] | None = None
-        """What its client has proven; None: nothing. Goes with its writes."""
+        """The identities that the client has proven, if any. Each write carries them."""
         self._identities_here = identities_of_address(address)
         self._authorize: Callable[[Connection], None] | None = None
         """Set while ``_identities_here`` is outdated."""
         self.is_confined = False
-        """Whether roles may limit it, or ``needs_login`` does."""
+        """Whether roles or ``needs_login`` may restrict the connection's access."""
         self.needs_login = False
-        """It is anonymous, and this server requires a login."""
+        """Whether the client is anonymous although this server requires a login."""
         self.sasl_exchange: Callable[[bytes], Any] | None = None
         """The Kerberos exchange that awaits its next token."""
         self.sasl_nonce = b""
-        """Of the SASL challenge that awaits its response."""
+        """The nonce of the SASL challenge that awaits its response."""
         self.sasl_user = ""
         """The name that the last SASL response claimed."""
         self.next_seq = 1
-        """A refusal that consumes no seq leaves it: every later write is then out of order."""
+        """The sequence number of the next write. A write that is refused before it is proposed does
+        not advance it, so a native client's later writes are refused as out of order."""
         self.acked = 0
+        """The client has received the results of all writes up to this sequence number."""
         self.in_flight: deque[InFlight] = _NOTHING
-        """Filled by :meth:`launch` alone."""
+        """The proposed writes that are not answered yet, oldest first. Only ``launch`` adds any."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
         """By seq, the commands that are sent, and resent, ahead of a write in flight."""
         self.owed: deque[tuple[int, int]] = _NOTHING
-        """(seq, bytes) of large results that every node keeps until they are acknowledged."""
+        """(seq, bytes) of large results that every server keeps until the client acknowledges
+        them."""
         self.owed_bytes = 0
         self.waiting: deque[Waiting] = _NOTHING
-        """Filled by :meth:`wait` and :meth:`wait_first` alone."""
+        """The queued requests, oldest first. Only ``wait`` and ``wait_first`` add any, but
+        ``Writer`` replaces a deferred write in place once it is encoded."""
         self.outbox: list[bytes] = []
         self.events: list[tuple[int, bytes]] = []
-        """(revision, frame) of events that leave with the next flush, before later replies."""
+        """(revision, frame) of events and write results. The next flush sends them in revision
+        order, ahead of ``outbox``."""
         self.dirty = False
         self.pause_reasons = 0
         """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
         self.paused = False
         """Whether reading from the socket is stopped."""
         self.unweighed = 0
-        """Bound on the bytes of what waits; put right when it is reached."""
+        """An upper estimate of the bytes in ``waiting``, which ``weigh`` corrects at the limit."""
         self.traffic = Traffic()
 
     def begin_handshake(self) -> None:
-        """The client has asked to open or attach a session."""
         self.phase = Phase.ATTACHING
 
     def fail_handshake(self) -> None:
-        """The handshake was refused or timed out. A native client may try again."""
+        """Return to NEW after a refusal or timeout, so that a native client can try again."""
         self.phase = Phase.NEW
 
     def attach(self, session: SessionId, generation: int, last_seq: int) -> None:
-        """The handshake's log entry was applied. Writes continue after ``last_seq``."""
+        """Complete the handshake once its entry is applied. Writes continue after ``last_seq``."""
         self.phase = Phase.ATTACHED
         self.handshake = b""
         self.session = session
@@ -237,24 +243,26 @@ class Connection:
 
     @property
     def identities_here(self) -> tuple[Identity, ...]:
-        """``identities``, its address and its user's current grants, which decide its reads."""
+        """The proven identities, the address and the user's current grants. Reads are authorized
+        against these."""
         if self._authorize is not None:
             self._authorize(self)
         return self._identities_here
 
     def set_grants(self, who: tuple[Identity, ...], *, is_confined: bool) -> None:
-        """``who``: its proven identities with their grants."""
+        """Replace the grants. ``who`` holds the proven identities together with their grants."""
         self._identities_here = (*identities_of_address(self.address), *who)
         self._authorize, self.is_confined = None, is_confined
 
     def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
-        """Have ``authorize`` call ``set_grants`` before their next use. Returns the old ones."""
+        """Mark the grants as outdated and return them. ``authorize`` is called before their next
+        use, and must call ``set_grants``."""
         self._authorize, self.is_confined = authorize, True
         return self._identities_here
 
     @property
     def is_served(self) -> bool:
-        """Whether it is neither closed nor about to be."""
+        """Whether the connection is neither closed nor about to be."""
         return not self.pause_reasons & int(Pause.CLOSED)
 
     @property
@@ -274,7 +282,8 @@ class Connection:
         self.in_flight.append((seq, xid, command, cost))
 
     def owe(self, seq: int, size: int) -> None:
-        """The result of write ``seq`` takes ``size`` bytes until it is acknowledged."""
+        """Record that the result of write ``seq`` occupies ``size`` bytes until it is
+        acknowledged."""
         if self.owed is _NOTHING:
             self.owed = deque()
         self.owed.append((seq, size))
@@ -286,13 +295,13 @@ class Connection:
             self.owed_bytes -= self.owed.popleft()[1]
 
     def wait(self, waiting: Waiting) -> None:
-        """A request waits behind all others."""
+        """Add a request to the end of the queue."""
         if self.waiting is _NOTHING:
             self.waiting = deque()
         self.waiting.append(waiting)
 
     def wait_first(self, waiting: Waiting) -> None:
-        """A request waits ahead of all others that wait."""
+        """Add a request to the front of the queue."""
         if self.waiting is _NOTHING:
             self.waiting = deque()
         self.waiting.appendleft(waiting)
@@ -303,8 +312,11 @@ class Connection:
         return len(self.in_flight) + len(self.waiting)
 
     def weigh(self, size: int) -> None:
-        """``size`` bytes were read and something waits: read no more if it is too much. Cheap as
-        long as it is not: what waits is looked through once per so many bytes read."""
+        """Count ``size`` bytes read while requests are queued, and stop reading if they are too
+        large.
+
+        Measuring the queue is slow, so it is done only when the estimate exceeds WAITING_BYTES_MAX.
+        """
         self.unweighed += size
         if self.unweighed > WAITING_BYTES_MAX:
             self.unweighed = sum(map(_bytes_of, self.waiting))
@@ -312,7 +324,7 @@ class Connection:
                 self.stop_reading()
 
     def stop_reading(self) -> None:
-        """Read no more from this client for now."""
+        """Stop reading from the socket until ``resume_reading``."""
         if not self.paused:
             self.paused = True
             self.link.pause_reading()

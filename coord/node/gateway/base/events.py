@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class GatewayEvents(Protocol):
-    """``Node`` implements these."""
+    """Callbacks from the gateway's shared objects to the ``Node``, which implements them."""
 
     def on_requests(self) -> None:
         """Requests have arrived and are about to be handled."""
@@ -18,7 +18,7 @@ class GatewayEvents(Protocol):
         """A connection has lost a pause reason, so its queued requests may be due."""
 
     def on_closed(self, conn: Connection) -> None:
-        """The server has closed a connection, and what it holds must be released."""
+        """The server has closed a connection, whose resources must be released."""
 
     def on_apply_released(self) -> None:
         """Apply need not wait for watch events any longer."""

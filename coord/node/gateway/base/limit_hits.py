@@ -27,7 +27,7 @@ SILENCE_MS: Final = 10_000
 LOGGED_CHARS_MAX: Final = 300
 _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
 _ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
-"""A result holds only a code and a message, and the code also stands for a malformed ACL."""
+"""Recognizes the ACL size limit by its message, since a malformed ACL has the same error code."""
 REFUSED_EARLIER: Final = "limit exceeded: "
 """Starts the message of a write that the gateway has already counted."""
 
@@ -48,7 +48,7 @@ def check_operation_count(count: int, multi_bytes_max: int) -> None:
 
 
 class LimitHits:
-    """``counts``: refusals on this server, by the name of the limit."""
+    """Counts this server's refusals in ``counts``, by the name of the limit."""
 
     def __init__(self, clock: Clock) -> None:
         self.counts: dict[str, int] = {}

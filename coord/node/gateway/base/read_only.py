@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 LOCAL_SESSION: Final = 1 << 62
-"""Set in the ids of sessions that this node made up: no entry's index is so large, so that they
-are unknown to every node, and their clients open real ones later."""
+"""The bit that marks the id of a session created in read-only mode. No log index is that large, so
+no server knows such a session, and its client opens a real one later."""
 
 REFUSED: Final = frozenset({
     rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi, rq.Sync, rq.Reconfig,
@@ -32,22 +32,25 @@ REFUSED: Final = frozenset({
 
 
 class _Codec(Protocol):
-    """What the codec of such a client knows beside the rest."""
+    """The additional attributes of the ZooKeeper codec that read-only mode uses."""
 
     read_only_allowed: bool | None
     is_read_only: bool
 
 
 def is_content(conn: Connection) -> bool:
-    """Whether its client takes a server without quorum."""
+    """Whether the client's handshake allowed read-only mode."""
     return conn.is_zookeeper and bool(cast("_Codec", conn.codec).read_only_allowed)
 
 
 def admit(
     conn: Connection, request: Connect, store: MemberStore, random_bytes: Callable[[int], bytes]
 ) -> tuple[SessionId, bytes]:
-    """(session, password) to answer with; nothing enters the log. Raises SessionExpiredError,
-    AuthFailedError for a session that this node knows to have ended, or another password."""
+    """Put a connection in read-only mode without a log entry, and return (session, password).
+
+    Raises SessionExpiredError if this server does not know the requested session, and
+    AuthFailedError if the password is wrong.
+    """
     session, secret = SessionId(request.session_id), request.secret
     if session == NO_SESSION:
         noise = int.from_bytes(random_bytes(7), "big")
@@ -64,5 +67,5 @@ def admit(
 
 
 def refusal() -> CoordError:
-    """What a write is answered with."""
+    """Return the error for a write or sync in read-only mode."""
     return NotReadOnlyError("this server has no quorum and is read-only; try another server")

@@ -1,7 +1,13 @@
-"""Tracks the read rounds that tell when this server has applied all earlier commits.
+"""Tracks the read rounds that make reads linearizable.
 
-All linearizable reads of one event loop iteration join one round and share its ReadIndex. Round ids
-increase. Confirming a round confirms all earlier ones, because its read index was taken later.
+A server's tree can lag behind writes that other servers have already acknowledged. A read round is
+one ReadIndex request (dissertation §6.4): the leader reports its commit index and checks with a
+quorum that it still leads. The round is confirmed once this server has applied that index.
+
+A request must join a round that starts after its arrival. The index of a round already in progress
+could miss a write that was acknowledged before the request was sent. All requests of one event loop
+iteration share a round. Round ids increase, and confirming a round confirms all earlier ones,
+because its read index was taken later.
 """
 
 from __future__ import annotations
@@ -27,7 +33,7 @@ class ReadRounds:
         self.next_id = 1
         self.confirmed = 0
         self.is_wanted = False
-        """Something waits for a round that has not been started."""
+        """Whether a round must be started, because a request or a retry waits for one."""
         self.readers: dict[Connection, None] = {}
         """The connections with a queued request that waits for a round."""
         self._driver = driver
@@ -36,7 +42,7 @@ class ReadRounds:
         """(round, deadline, callback). Invariant: rounds and deadlines ascend."""
 
     def join(self) -> int:
-        """Return the round that a request belongs to if it arrived just now."""
+        """Request a new round, and return the id that it will have."""
         self.is_wanted = True
         self._driver.wake()
         return self.next_id
@@ -57,7 +63,7 @@ class ReadRounds:
             self.next_id += 1
 
     def retry(self) -> None:
-        """Replace the outstanding rounds, which are void, with a new one."""
+        """Request a new round, because the outstanding ones may never be confirmed."""
         self.is_wanted = True
 
     def run_callbacks(self) -> None:

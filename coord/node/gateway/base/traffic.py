@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 LATENCY_BOUNDS_MS: Final[tuple[int, ...]] = (
     0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000,
 )  # fmt: skip
-"""0: less than one millisecond."""
+"""The bucket 0 counts latencies below one millisecond."""
 SLOW_MS: Final = 500
-"""An answer that took longer is counted as slow."""
+"""A request that takes longer than this is counted as slow."""
 
 
 class Latencies:
-    """Whole milliseconds of the requests that were timed."""
+    """Latency statistics of the timed requests, in whole milliseconds."""
 
     __slots__ = ("count", "last", "max", "min", "sum")
 
@@ -35,7 +35,6 @@ class Latencies:
         self.count = self.sum = self.min = self.max = self.last = 0
 
     def add(self, ms: int) -> None:
-        """One more."""
         self.min = min(ms, self.min) if self.count else ms
         self.max = max(ms, self.max)
         self.count += 1
@@ -44,12 +43,12 @@ class Latencies:
 
     @property
     def average(self) -> float:
-        """0.0 of none."""
+        """The mean latency, or 0.0 if no request was timed."""
         return self.sum / self.count if self.count else 0.0
 
 
 class Traffic:
-    """One connection's. The gateway counts here directly."""
+    """The counters of one connection. The gateway updates the fields directly."""
 
     __slots__ = (
         "asked_ms",
@@ -67,27 +66,27 @@ class Traffic:
 
     def __init__(self) -> None:
         self.received = 0
-        """Requests."""
+        """The number of requests."""
         self.sent = 0
-        """Replies and events."""
+        """The number of replies and events."""
         self.opened_wall_ms = 0
         self.tick_ms = -1
-        """The tick in which a request was looked at last."""
+        """The time of the last tick in which a request arrived."""
         self.last_request: type | None = None
-        """Its kind."""
+        """The type of the request that was sampled in that tick."""
         self.awaited = 0
-        """The request being timed is the how-manyth of ``received``; 0: none is."""
+        """The value of ``received`` that the timed request had, or 0 if none is being timed."""
         self.timed: type = object
-        """Its kind."""
+        """The type of the timed request."""
         self.asked_ms = 0
-        """When it came."""
+        """When the timed request arrived."""
         self.last_sent_ms = 0
         self.last_revision = 0
-        """Of the reply to it."""
+        """The applied revision when the last timed request was answered."""
         self.latencies = Latencies()
 
     def reset(self) -> None:
-        """Count from here on; what is being timed began before and is dropped."""
+        """Reset the counters, and discard the latency measurement in progress."""
         self.received = self.sent = self.awaited = 0
         self.latencies = Latencies()
 
@@ -99,17 +98,22 @@ class Counted(Protocol):
 
 
 class NodeTraffic:
-    """That of all connections, those gone included. ``_received`` and ``_sent`` hold what the
-    connections' own counters no longer do, less what was reset."""
+    """The traffic of all connections of one server, including closed ones.
+
+    A total is the sum of the open connections' counters and an offset, ``_received`` or ``_sent``.
+    Closing or resetting a connection adds its counts to the offset, and ``reset`` subtracts the
+    total from it.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.latencies = Latencies()
         self.asked: dict[type, int] = defaultdict(int)
-        """Requests by kind, all of them; a malformed one counts under its error's."""
+        """The number of requests by type. A malformed request counts under the type of its
+        error."""
         self.by_kind: dict[type, Histogram] = {}
-        """Latencies of those that were timed. Never reset."""
+        """The latencies of the timed requests by type. They are never reset."""
         self.slow: dict[type, int] = defaultdict(int)
-        """Those of them that took longer than SLOW_MS."""
+        """The number of timed requests that took longer than SLOW_MS, by type."""
         self.limits = LimitHits(clock)
         self.sample: Callable[[Any, Sequence[tuple[int, Any, int, int]]], None] | None = None
         """Takes a connection and the requests of one socket read. Set while ``coord top`` runs."""
@@ -118,11 +122,11 @@ class NodeTraffic:
         self._sent = 0
 
     def opened(self, traffic: Traffic) -> None:
-        """A connection begins."""
         traffic.opened_wall_ms = self._clock.wall_ms()
 
     def arrived(self, traffic: Traffic, request: type, tick_ms: int) -> None:
-        """First read of a connection in this tick; ``request``: the kind of its last request."""
+        """Start to time a request unless one is being timed. Called for a connection's first socket
+        read in each tick, with the type of the last request in that read."""
         traffic.tick_ms = tick_ms
         traffic.last_request = request
         if not traffic.awaited:
@@ -131,7 +135,8 @@ class NodeTraffic:
             traffic.asked_ms = self._clock.monotonic_ms()
 
     def answered(self, traffic: Traffic, backlog: int, revision: int) -> None:
-        """Something leaves for a connection of which a request is being timed."""
+        """Record the latency if the timed request has been answered. Called when output is written.
+        ``backlog`` is the number of unanswered requests."""
         if traffic.received - backlog >= traffic.awaited:
             now_ms = self._clock.monotonic_ms()
             traffic.awaited = 0
@@ -151,13 +156,13 @@ class NodeTraffic:
             self.slow[kind] += 1
 
     def left(self, traffic: Traffic) -> None:
-        """A connection has ended: what went through it did so all the same."""
+        """Move the counts of a closed or reset connection into the server's totals."""
         self._received += traffic.received
         self._sent += traffic.sent
         traffic.reset()
 
     def totals(self, connections: Iterable[Counted]) -> tuple[int, int]:
-        """(requests received, replies and events sent); ``connections``: those that are open."""
+        """Return (requests received, replies and events sent), given all open connections."""
         received, sent = self._received, self._sent
         for conn in connections:
             received += conn.traffic.received
@@ -165,12 +170,12 @@ class NodeTraffic:
         return received, sent
 
     def reset_connections(self, connections: Iterable[Counted]) -> None:
-        """Each connection counts from here on; the node's totals go on."""
+        """Reset each connection's counters without changing the server's totals."""
         for conn in connections:
             self.left(conn.traffic)
 
     def reset(self, connections: Iterable[Counted]) -> None:
-        """The node's totals count from here on; those of connections go on."""
+        """Reset the server's totals without changing the connections' counters."""
         received, sent = self.totals(connections)
         self._received -= received
         self._sent -= sent

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 class CurrentTree:
-    """Do not keep ``reader`` across a step of a job."""
+    """The reader of the current tree.
+
+    A job must fetch ``reader`` again after each pause, because installing a snapshot closes it.
+    """
 
     def __init__(self, store: MemberStore) -> None:
         self._store = store

@@ -3,6 +3,8 @@
 A connection with such events has a queue, which also holds its later replies in revision order.
 One job sends from the queues in turn, and other connections are served as usual. While a batch is
 being matched, replies to its possible recipients wait here too. Heartbeat replies never wait.
+
+A *share* is one connection's part of the events of one applied batch.
 """
 
 from __future__ import annotations
@@ -34,10 +36,11 @@ QUEUED_BYTES_MAX: Final = 64 * MIB
 """Memory of all undelivered events. Above it, apply waits and full sockets are written to anyway,
 so that a client that does not read is disconnected."""
 HOLD_MS: Final = 50
-"""If apply has waited this long, the connections that are furthest behind are closed, ..."""
+"""When apply has waited this long, the connections that are furthest behind are closed."""
 SPARED_BYTES: Final = 1 * MIB
 SPARED_MS: Final = 500
-"""... at first only those with more than ``SPARED_BYTES``: short queues usually drain in time."""
+"""Until apply has waited this long, only connections with more than SPARED_BYTES queued are closed,
+because short queues usually drain in time."""
 CLOSED_AT_ONCE: Final = 200
 BEHIND_BYTES: Final = 8 * MIB
 """The streams of a connection that is this far behind switch to replaying history."""
@@ -65,8 +68,10 @@ class _Queue:
         self.size = 0
         """The memory that ``shares`` keeps alive."""
         self.frames: Iterator[tuple[int, Frame]] | None = None
-        """The rest of the first share, after ``event``."""
+        """The remaining frames of the first share, after ``event``."""
         self.event: tuple[int, Frame] = (0, b"")
+        """The next event as (revision, frame). The frame is empty if it has not been produced
+        yet."""
         self.replies: deque[tuple[int, bytes]] | None = None
         self.unsent = 0
         """Bytes in ``replies``."""
@@ -98,7 +103,7 @@ class EventQueues:
         self.is_active = False
         """Whether any connection's output may have to pass through ``divert``."""
         self.holds_apply = False
-        """A batch is being matched, or the queues are full."""
+        """Whether apply must wait, because a batch is being matched or the queues are full."""
         self._tree = tree
         self._traffic = traffic
         self._loop = loop
@@ -110,7 +115,8 @@ class EventQueues:
         self._size = 0
         self._matching: tuple[int, Callable[[Connection], bool]] | None = None
         self._full_count = 0
-        """Odd while the queues are full. Lets a timer tell whether they have been ever since."""
+        """Incremented whenever the queues become or stop being full, so it is odd while they are
+        full. A timer compares it to tell whether they have been full without interruption."""
         self._has_job = False
 
     # --- adding events --------------------------------------------------------------------------
@@ -135,14 +141,18 @@ class EventQueues:
         return conn in self._queues
 
     def is_far_behind(self, conn: Connection) -> bool:
-        """Whether a connection's streams should replay history. No reply may be queued then."""
+        """Whether a connection's streams should switch to replaying history. They cannot while a
+        reply is queued, because it would overtake the replayed events."""
         queue = self._queues.get(conn)
         return queue is not None and queue.size > BEHIND_BYTES and not queue.replies
 
     def is_owed(self, conn: Connection, first: int) -> bool:
-        """Whether a closed connection's last replies may reflect the batch that starts at
-        ``first``. Its watches are dropped by a job, so they can also match later batches, whose
-        events would have gaps."""
+        """Whether a closed connection must still get the events of the batch that starts at
+        ``first``.
+
+        It must if its last replies may reflect that batch. Its watches are dropped gradually by a
+        job, so they can also match later batches, but those events would have gaps.
+        """
         queue = self._queues.get(conn)
         return queue is not None and first <= queue.closed_at
 
@@ -197,18 +207,19 @@ class EventQueues:
         self._update()
 
     def _abandon(self, conn: Connection, queue: _Queue) -> None:
-        """Close a connection that misses events. It catches up when it reconnects."""
+        """Discard a connection's queue and close it. Its client catches up after reconnecting."""
         self._discard(queue)
         if queue.is_closing or conn.phase is not Phase.CLOSED:
             conn.link.close()
         queue.is_closing = False
-        conn.mark_closed()  # At once, because no later reply may reach it.
+        conn.mark_closed()  # No later reply may be sent after the discarded events.
         self._loop.call_soon(partial(self._events.on_closed, conn))
 
     # --- connections ----------------------------------------------------------------------------
 
     def revision_of(self, conn: Connection) -> int | None:
-        """The highest revision that a reply may name if it skips the queue. None: no queue."""
+        """Return the highest revision that a reply may report if it bypasses the queue, or None if
+        the connection's output does not have to wait for events."""
         queue = self._queues.get(conn)
         if queue is not None and not queue.is_empty:
             return queue.revision
@@ -256,7 +267,7 @@ class EventQueues:
             self.drained(conn)
 
     def drained(self, conn: Connection) -> None:
-        """The socket takes output again, or is closed."""
+        """Resume sending to a connection whose socket has drained or been closed."""
         if conn in self._congested:
             del self._congested[conn]
             self._ready.append(conn)
@@ -330,7 +341,10 @@ class EventQueues:
         return not queue.is_empty
 
     def _next_frame(self, conn: Connection, queue: _Queue) -> Frame:
-        """The next event or reply. Empty if a step produced none."""
+        """Return the next event or reply, or an empty frame if this step produced none.
+
+        A reply is sent only after all events up to and including its revision.
+        """
         revision, frame = queue.event
         if queue.shares and not frame:
             publication, heard = queue.shares[0]

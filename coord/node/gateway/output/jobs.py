@@ -22,7 +22,8 @@ LOGGED_PATH_CHARS_MAX: Final = 256
 
 
 class Jobs:
-    """A request's steps send its reply themselves. If they raise CoordError, that is the reply."""
+    """Runs the steps of requests. The steps send the reply, or raise a CoordError that is sent as
+    the reply."""
 
     def __init__(self, scheduler: Scheduler, replies: Replies) -> None:
         self._scheduler = scheduler

@@ -42,9 +42,9 @@ class Publication:
         self.first = batch.first
         self.events = events
         self.size = 0
-        """About the memory that it holds."""
+        """The estimated memory of the events, in bytes."""
         self.readers = 0
-        """Connections that have yet to receive their events."""
+        """The number of connections that have yet to receive their events."""
         self.has_long_acl = False
         """Whether the check of any event may need pauses, which only ``frames`` can make."""
         self._access = HistoryAccess(reader())
@@ -53,10 +53,10 @@ class Publication:
         self._values = _OldValues(batch.unread, reader)
         self._encodings = Encodings(self._values.added, push_in_pieces)
         self._one_shots: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
-        """By position, for each protocol."""
+        """Encoded one-shot events by position, for the native and the ZooKeeper protocol."""
 
     def weigh(self, start: int, end: int) -> None:
-        """Add some of the events to ``size`` and ``has_long_acl``."""
+        """Account for ``events[start:end]`` in ``size`` and ``has_long_acl``."""
         for event in self.events[start:end]:
             it = event.change
             values = len(it.data or b"") + len(it.prev_data or b"")
@@ -64,7 +64,7 @@ class Publication:
             self.has_long_acl |= len(it.acl) > UNPACED_BYTES_MAX
 
     def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
-        """Record the ACL that decides on a path's CHILDREN events, and return its size."""
+        """Record the ACL that controls access to a path's CHILDREN events, and return its size."""
         packed = reader.packed_acl(path)
         if packed is None and deletion is not None:
             packed = deletion.acl
@@ -85,7 +85,7 @@ class Publication:
                     self._values.keep(self.events[position])
 
     def frames(self, conn: Connection, heard: Heard) -> Iterator[tuple[int, Frame]]:
-        """(revision, frame) in order, and an empty frame wherever the caller may pause.
+        """Yield (revision, frame) in order, and an empty frame wherever the caller may pause.
 
         Raises CompactedError if history has dropped a value.
         """
@@ -144,7 +144,7 @@ class _OldValues:
         reader: Callable[[], TreeReader],
     ) -> None:
         self._last = (b"", b"")
-        """The key and value that were read last: a crowd needs the same one."""
+        """The key and value that were read last. Many watchers usually need the same value."""
         self._keys = keys
         self._reader = reader
         self._kept: dict[bytes, bytes] = {}

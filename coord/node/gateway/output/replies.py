@@ -1,7 +1,12 @@
 """Sends replies and closes connections on behalf of all request handlers.
 
-Frames gather in each connection's outbox, so that a flush makes one socket write per connection.
-Events are sent before the replies that reflect them.
+Frames are collected in each connection's outbox, so that a flush makes one socket write per
+connection.
+
+A watch event must be sent before any reply that reflects its change (guarantee 3 in
+docs/guide/guarantees.md). Otherwise a client could read the new state while it still assumes that
+the watched znode is unchanged. A flush therefore sends a connection's events first, and passes its
+replies to ``EventQueues`` if some of the events cannot be sent yet.
 """
 
 from __future__ import annotations
@@ -63,8 +68,8 @@ class Replies:
         self.mark(conn)
 
     def send(self, conn: Connection, frame: bytes) -> None:
-        """Like ``put``, but a large frame leaves at once, so that a full socket is noticed before
-        the next one is made."""
+        """Like ``put``, but flush a large frame at once, so that a full socket is noticed before
+        the next frame is built."""
         if conn.phase is not Phase.CLOSED:
             self.put(conn, frame)
             if len(frame) > LARGE_FRAME_BYTES:
@@ -83,7 +88,7 @@ class Replies:
             self.put(conn, conn.codec.error(xid, self._tree.reader.revision, error))
 
     def result(self, conn: Connection, revision: int, frame: bytes) -> None:
-        """Queue a write's reply, which follows the events up to its revision and no others."""
+        """Queue a write's reply, after the events up to its revision and before any later ones."""
         if conn.events or self._queues.is_active:
             conn.events.append((revision, frame))
         else:
@@ -101,8 +106,8 @@ class Replies:
             self._queues.write_pieces(conn, pieces)
 
     def event(self, conn: Connection, revision: int, frame: bytes) -> None:
-        """Send an event. It leaves at once if no reply can precede it, so that the first of many
-        watchers do not wait for the last."""
+        """Send an event. It is written at once if no reply may have to precede it, so that the
+        first of many watchers do not wait for the last."""
         if conn.dirty or conn.in_flight:
             conn.events.append((revision, frame))
             self.mark(conn)
@@ -111,7 +116,12 @@ class Replies:
             conn.link.write(frame)
 
     def answer_ping(self, conn: Connection, xid: int) -> None:
-        """Reply to a heartbeat, ahead of undelivered events."""
+        """Reply to a session heartbeat, ahead of undelivered events.
+
+        A backlog of events must not make the client time out. The reply then reports only a
+        revision whose events have all been sent, because a client that resumed its watches from a
+        later one would miss the rest.
+        """
         if conn.phase is Phase.CLOSED:
             return
         revision = self._queues.revision_of(conn)
@@ -154,12 +164,14 @@ class Replies:
         if conn.phase is not Phase.CLOSED:
             self.flush()
             if conn.waiting and type(conn.waiting[0].request) is not rq.Close:
-                conn.waiting.clear()  # A close is still proposed: its client will not return.
+                # A queued close is kept and proposed, because its client will not reconnect to
+                # repeat it.
+                conn.waiting.clear()
             self._queues.close(conn)
             self._events.on_closed(conn)
 
     def end(self, conn: Connection, reason: str, message: str) -> None:
-        """Tell a native client why, then close the connection."""
+        """Close the connection, after sending the reason to a native client."""
         if conn.phase is not Phase.CLOSED:
             if not conn.is_zookeeper:
                 self.put(conn, conn.codec.notice(self._tree.reader.revision, reason, message))
@@ -175,8 +187,12 @@ class Replies:
         self._close_in_steps(_stop_serving(conns), end)
 
     def abandon(self, conns: Iterable[Connection], reason: str, message: str) -> None:
-        """Like ``end_many``, for a gap in the events: from now on only the notice is sent. It names
-        the revision up to which the connection has had its events."""
+        """Like ``end_many``, for connections that have missed events, as after a snapshot is
+        installed.
+
+        Any further reply could reflect a change whose event was never sent, so only the closing
+        notice is sent. It reports the revision up to which the connection has received its events.
+        """
         self.flush()
         current = self._tree.reader.revision
         revisions: dict[Connection, int] = {}
@@ -205,8 +221,11 @@ class Replies:
 
 
 def _stop_serving(conns: Iterable[Connection]) -> list[Connection]:
-    """Return those that were still served. None of them has another request or heartbeat answered,
-    but they may still receive events and the results of earlier writes."""
+    """Stop serving connections, and return those that were still served.
+
+    Their further requests and heartbeats are dropped, but they may still receive events and the
+    results of earlier writes.
+    """
     closed = int(Pause.CLOSED)
     served = [conn for conn in conns if not conn.pause_reasons & closed]
     for conn in served:
@@ -221,9 +240,12 @@ def _each(conns: list[Connection], close: Callable[[Connection], None]) -> Steps
 
 
 def _merge_events(conn: Connection) -> None:
-    """Events precede every reply of the same or a later revision. Replies of applied writes
-    were put among the events; what is in the outbox already reflects the newest revision
-    only if it was served after them, so the events go first."""
+    """Move the connection's events and write results to the front of its outbox, by revision.
+
+    Events must precede every reply of the same or a later revision. A batch's events are queued
+    before its results, and the stable sort keeps that order. The replies in the outbox may reflect
+    the newest revision, so they come last.
+    """
     merged = [frame for _, frame in sorted(conn.events, key=lambda pair: pair[0])]
     conn.events.clear()
     conn.outbox[:0] = merged

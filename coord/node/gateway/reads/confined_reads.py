@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.reads.listings import Listings
 
 NAMES_AT_ONCE: Final = 256
-"""Looked up in one step. A user can have 16,384 grants."""
+"""Names looked up in one step. A user can have 16,384 grants."""
 
 
 def _is_keeper_probe(conn: Connection, request: Any) -> bool:

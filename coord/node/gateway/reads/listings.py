@@ -26,25 +26,25 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 LISTED_AT_ONCE: Final = 2_000
-"""Names read in one step, ..."""
+"""The most names that are read in one step."""
 LISTED_BYTES_AT_ONCE: Final = 1 * MIB
-"""... unless their records are larger than this."""
+"""A step ends early once the records that it has read exceed this size."""
 LISTED_BETWEEN: Final = 200
-"""A list this short is read on arrival and not kept."""
+"""A list of at most this many names is read on arrival, without a job or a ``Listing``."""
 PAGE_BYTES_MAX: Final = 5 * MIB
 """Holds a full page of names of up to 480 bytes."""
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
 LISTING_BYTES_KEPT: Final = 32 * MIB
-"""For the lists that no request is using, apart from the newest."""
+"""The memory limit for recently used lists, not counting the newest."""
 _STR_BYTES: Final = 60
-"""What a name takes beside its letters."""
+"""The memory overhead of each name."""
 _CREATED: Final = int(ChangeKind.CREATED)
 _DELETED: Final = int(ChangeKind.DELETED)
 
 
 class _Chunk:
-    """Consecutive names, also in both protocols' encodings, which are too slow to do per reply."""
+    """Consecutive names with their encodings for both protocols. Encoding per reply is too slow."""
 
     __slots__ = ("_native", "names", "packed")
 
@@ -59,7 +59,8 @@ class _Chunk:
         return self._native
 
     def changed(self) -> None:
-        """The end of a session can change every name, so they are encoded again on demand."""
+        """Discard the native encoding. It is rebuilt on demand, because the end of a session can
+        delete every name, one at a time."""
         self._native = None
 
     def offset(self, at: int) -> int:
@@ -90,16 +91,16 @@ class Listing:
 
     @property
     def size(self) -> int:
-        """About the memory that it takes."""
+        """The estimated memory of the list, in bytes."""
         return 3 * self.wire_bytes + _STR_BYTES * self.count
 
     def is_of(self, stat: bytes) -> bool:
-        """Whether it lists the znode with this packed Stat."""
+        """Whether this list is current for the znode with this packed Stat."""
         found = Stat.unpack(stat)
         return (found.czxid, found.pzxid) == (self._czxid, self._pzxid)
 
     def covers(self, limit: int) -> bool:
-        """Whether enough is read for a page of ``limit`` names, or with 0 for all."""
+        """Whether enough names are read for a page of ``limit`` names. 0 means all names."""
         return self.is_complete or 0 < limit < self.count
 
     def read_on(self, reader: TreeReader) -> None:
@@ -136,7 +137,7 @@ class Listing:
         return [chunk.native() for chunk in self._chunks]
 
     def update(self, name: str, change: Change) -> None:
-        """A child was created or deleted."""
+        """Merge the creation or deletion of a child."""
         self._pzxid = change.revision
         key = listing_order(name)
         is_unread = key > listing_order(self._cursor) and not self.is_complete
@@ -193,7 +194,8 @@ class Listings:
         self._live: WeakValueDictionary[tuple[str, str], Listing] = WeakValueDictionary()
         """By path and ``after``. A request keeps its list alive by referring to it."""
         self._kept: dict[Listing, bool] = {}
-        """The newest last, with whether it was used since the last ``expire``."""
+        """Recently used lists, newest last, each with whether it was used since the last
+        ``expire``."""
         self._found: WeakSet[Found] = WeakSet()
 
     def follow(self, parent: str | None = None) -> Found:
@@ -243,7 +245,8 @@ class Listings:
             self._reader = None
 
     def _follow(self, reader: TreeReader) -> None:
-        """Installing a snapshot replaces the reader, and reports no changes."""
+        """Drop all lists if a snapshot was installed, which replaces the reader and reports no
+        changes."""
         if reader is not self._reader:
             self._reader = reader
             self._live.clear()

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 OWNED_AT_ONCE: Final = 2_000
 COUNTED_AT_ONCE: Final = 500
-"""Znodes of a subtree in one step."""
+"""The number of znodes counted in one step."""
 ACL_ATTEMPTS: Final = 3
 """An ACL that is replaced this often while its reply is prepared is served in one step."""
 
@@ -77,7 +77,12 @@ class LongReads:
         self._replies.reply(conn, xid, self._reads.exists(conn, request))
 
     def _get_acl(self, conn: Connection, xid: int, request: rq.GetAcl) -> Steps[None]:
-        """Refusals, and the ACL of a record that is long for another reason, take the usual way."""
+        """Encode a long ACL in steps, and start again if it or the caller's grants change
+        meanwhile.
+
+        ``ShortReads.get_acl`` handles refusals, and records that are long although their ACL is
+        open.
+        """
         for _ in range(ACL_ATTEMPTS):
             record = self._tree.reader.record(request.path)
             packed, who = b"" if record is None else packed_acl_of(record), conn.identities_here
@@ -98,7 +103,8 @@ class LongReads:
     def _children(self, conn: Connection, xid: int, request: rq.Children) -> Steps[None]:
         yield from self._tree.reader.load_acl(request.path)
         limit = page_size(request)
-        listing: Listing | None = None  # Other requests can share it while this refers to it.
+        # This reference keeps the list alive, so that other requests can share it.
+        listing: Listing | None = None
         while True:
             reader, stat = self._reads.directory(conn, request)
             if reader is self._tree.reader:
@@ -130,7 +136,8 @@ class LongReads:
         return self._reads.listed(conn, request, names, stat, more=0 < count < listing.count)
 
     def _ephemerals(self, conn: Connection, xid: int, request: rq.Ephemerals) -> Steps[None]:
-        """The session is paused, so it creates none meanwhile."""
+        """List the session's ephemeral znodes. Its connection is paused, so it creates none
+        meanwhile."""
         found, cursor = self._listings.follow(), b""
         sorted_pages: list[list[str]] = []
         while True:
@@ -159,7 +166,8 @@ class LongReads:
         self._replies.reply(conn, xid, (PackedNames([INT.pack(len(found.paths)), *pieces]),))
 
     def _count(self, conn: Connection, xid: int, request: rq.CountDescendants) -> Steps[None]:
-        """What changes between two steps may count or not."""
+        """Count descendants. A znode created or deleted between two steps may or may not be
+        counted."""
         yield from self._tree.reader.load_acl(request.path)
         self._reads.check_readable(conn, request.path)
         last, counted = "", -1  # The znode is not its own descendant.

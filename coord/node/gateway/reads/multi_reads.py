@@ -28,7 +28,7 @@ READS_AT_ONCE: Final = 200
 BYTES_AT_ONCE: Final = 64 * KIB
 """A multiRead pauses after this many reads or bytes. One that ends sooner is served on arrival."""
 _RESULT_BYTES: Final = 100
-"""About what a result takes in the reply besides its value or names."""
+"""The estimated size of a result in the reply, apart from its value or names."""
 
 _Body = tuple[Any, ...]
 
@@ -49,7 +49,8 @@ class MultiReads:
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
         """Reply now, or from a job."""
         if self._jobs.step(conn, xid, self._steps(self._tree.reader, conn, xid, request)):
-            # The live tree may change before the next step, so the first one is repeated.
+            # The live tree may change before the next step, so the job starts over on a pinned
+            # tree.
             self._jobs.add(conn, xid, request, self._pinned(conn, xid, request), self._queue)
 
     def _pinned(self, conn: Connection, xid: int, request: rq.MultiRead) -> Steps[None]:

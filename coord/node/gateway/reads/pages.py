@@ -23,14 +23,14 @@ class _Pin(NamedTuple):
 
 
 class Pages:
-    """The pinned trees of paged listings: at most 16, each until it is unused for 2 s."""
+    """The pinned trees of paged listings. Their number, idle time and lifetime are limited."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._pinned: dict[tuple[int, str, int], _Pin] = {}
 
     def first(self, session: int, path: str, reader: TreeReader) -> None:
-        """Pin the current tree for the pages to come."""
+        """Pin the current tree for the pages after the first."""
         self.expire()
         self.done(session, path, reader.revision)
         if len(self._pinned) >= PINNED_LISTINGS_MAX:
@@ -45,7 +45,7 @@ class Pages:
         self.done(*next(key for key in self._pinned if key[0] == greedy))
 
     def next(self, session: int, path: str, revision: int) -> TreeReader:
-        """The tree the first page was read from."""
+        """Return the tree from which the first page was read. Raises ListingExpiredError."""
         self.expire()
         pin = self._pinned.get((session, path, revision))
         if pin is None:
@@ -55,13 +55,13 @@ class Pages:
         return pin.reader
 
     def done(self, session: int, path: str, revision: int) -> None:
-        """The last page was served."""
+        """Release the pinned tree of a listing, if it has one."""
         pin = self._pinned.pop((session, path, revision), None)
         if pin is not None:
             pin.reader.close()
 
     def expire(self) -> None:
-        """Close what is past its time."""
+        """Release the pinned trees that have been idle too long or have reached their lifetime."""
         now_ms = self._clock.monotonic_ms()
         for key in [key for key, pin in self._pinned.items() if pin.idle_until_ms <= now_ms]:
             self.done(*key)

@@ -38,7 +38,8 @@ class ShortReads:
         self._short = ShortListings()
 
     def check_readable(self, conn: Connection, path: str) -> bytes:
-        """The packed Stat. Raises NoNodeError, NoAuthError."""
+        """Return the packed Stat of a znode that the caller may read. Raises NoNodeError,
+        NoAuthError."""
         authorization.require_role(path, READ, conn.identities_here)
         stat = self._tree.reader.stat(path)
         if stat is None:
@@ -47,7 +48,7 @@ class ShortReads:
         return stat
 
     def may_read(self, conn: Connection, path: str) -> bool:
-        """READ on a node that exists; True for one that does not."""
+        """Whether the caller may read the znode. No ACL restricts a znode that does not exist."""
         return authorization.may_read(self._tree.reader, path, conn.identities_here)
 
     def serve(self, conn: Connection, xid: int, request: Any) -> bytes | None:
@@ -93,7 +94,11 @@ class ShortReads:
         return names, stat, False, reader.revision
 
     def get(self, conn: Connection, request: rq.Get, is_inline: bool) -> tuple[Any, ...]:
-        """The body of a get's reply; empty for a large value if inline. Raises CoordError."""
+        """Return the body of a get's reply. Raises CoordError.
+
+        ``is_inline`` means that the read runs on arrival. The body is then empty if the value is
+        large enough to need a job.
+        """
         path, watch, _ = request
         reader = self._tree.reader
         found = reader.get(path, is_inline)

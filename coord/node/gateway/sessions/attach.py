@@ -1,12 +1,14 @@
 """Opens sessions and attaches them to this server's connections.
 
-Both are log entries, so all servers agree on the newest attach. A handshake that is ahead of this
-server's applied index waits for a bounded time and then fails, and the client tries another server.
-If it is ahead of the whole cluster, the cluster was restored or recreated and the session has
-expired.
+Both are log entries, so all servers agree on the newest attach.
 
-A handshake can wait behind a long command. Its session is reported as alive meanwhile, so a backlog
-of apply never expires a client that is trying to reconnect.
+A client must never see an older state than it has seen before. If its last revision is ahead of
+this server's applied index, the handshake waits for a bounded time and then fails, and the client
+tries another server. If the revision is ahead of the whole cluster, the cluster was restored or
+recreated and the session has expired.
+
+A handshake can wait behind a long command. Its session is reported as alive meanwhile, so an apply
+backlog never expires a client that is trying to reconnect.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ if TYPE_CHECKING:
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
 REVIEWED_AT_ONCE: Final = 128
-"""Handshakes per call that are ahead of this server, or overdue."""
+"""The most waiting or overdue handshakes that one call examines."""
 
 
 class _Pending(NamedTuple):
@@ -64,10 +66,10 @@ class _Pending(NamedTuple):
 
 
 class _Behind(NamedTuple):
-    """A handshake that waits for this node to apply ``revision``.
+    """A handshake that waits for this server to apply ``revision``.
 
-    ``round``: once it is confirmed, this node has applied all that was committed before the
-    handshake: a session unknown then does not exist.
+    Once the read round ``round`` is confirmed, this server has applied everything that was
+    committed before the handshake arrived. A session that is still unknown then does not exist.
     """
 
     revision: int
@@ -103,21 +105,22 @@ class Attachments:
         self._pending: dict[bytes, _Pending] = {}
         """By secret hash (open) or nonce (attach), oldest first."""
         self._opening = 0
-        """How many of them open a session."""
+        """The number of pending handshakes that open a session."""
         self._spent: dict[bytes, int] = {}
-        """When each open was completed or given up, by secret hash, oldest first. It may have been
-        sent more than once, so each further session that it opens is closed again."""
+        """When each open was completed or abandoned, by secret hash, oldest first. Its command may
+        have been sent more than once, and any further session that it opens is closed again."""
         self._behind: dict[Connection, _Behind] = {}
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
-        """A client's CONNECT request."""
+        """Start the handshake for a client's CONNECT request."""
         if conn.phase is not Phase.NEW:
             self._replies.refuse(
                 conn, xid, BadArgumentsError("this connection already has a session")
             )
             return
         if conn.needs_login and not conn.is_zookeeper:
-            # A ZooKeeper client can log in only afterwards; ``Logins`` ends its session otherwise.
+            # A ZooKeeper client can log in only after its handshake. ``Logins`` ends its session if
+            # it does not.
             self._replies.refuse(conn, xid, NoAuthError(LOGIN_REQUIRED))
             return
         conn.begin_handshake()
@@ -145,17 +148,23 @@ class Attachments:
         return timeout_ms
 
     def _revision_needed(self, request: Connect) -> int:
-        """An unknown session may be opened by the entry whose index is its id. A known one needs
-        no wait: if it was imported from ZooKeeper, its id is not an index."""
+        """Return the revision that this server must apply before it can answer a handshake.
+
+        A session's id is the index of the entry that opened it, so an unknown session may only be
+        unapplied here. The id of a known session is ignored, because that of a session imported
+        from ZooKeeper is not an index.
+        """
         is_known = self._store.machine.sessions.get(request.session_id) is not None
         return max(request.last_revision, 0 if is_known else request.session_id)
 
     def _without_quorum(self, conn: Connection, xid: int, request: Connect) -> None:
-        """Nothing can enter the log: served reads alone, if both sides want that, else closed."""
+        """Handle a ZooKeeper handshake while this server has no quorum. The connection enters
+        read-only mode if both the server and the client allow it, and is closed otherwise."""
         applied = self._store.machine.applied_index
         is_made_up = request.session_id >= read_only.LOCAL_SESSION
         seen = request.last_revision if is_made_up else self._revision_needed(request)
-        is_ahead = seen > applied  # a session that this node has not heard of yet has not ended
+        # A session whose opening is not applied here must not be reported as expired.
+        is_ahead = seen > applied
         if is_ahead or not self._liveness.is_read_only or not read_only.is_content(conn):
             self._replies.close(conn)
             return
@@ -232,10 +241,10 @@ class Attachments:
     def _now(self) -> int:
         return self._clock.monotonic_ms()
 
-    # --- what the log decided -------------------------------------------------------------------
+    # --- applied entries --------------------------------------------------------------------------
 
     def on_control(self, applied: Applied) -> None:
-        """An entry about sessions was applied."""
+        """Handle an applied entry that opens, attaches or ends sessions."""
         if applied.kind == commands.OPEN_SESSION:
             self._opened(applied)
         elif applied.kind == commands.ATTACH_SESSION:
@@ -248,13 +257,13 @@ class Attachments:
             self._replies.end_many(self._by_session.values(), "expired", text)
 
     def _ended(self, applied: Applied) -> None:
-        """Tell the client of an ended session, in the reply to its close or in a notice."""
+        """Notify the client of an ended session, in the reply to its close or in a notice."""
         if applied.code == OK and self._liveness.is_cut_off:
             self._liveness.close_read_only(applied.session)
         conn = self._by_session.get(applied.session)
         if conn is None:
             return
-        # A close that has overtaken a write of its client is not answered, but sent again.
+        # A close that overtook an earlier write of its session gets no reply and is resent.
         is_answer = applied.kind == commands.CLOSE_SESSION and self._writer.answer(conn, applied)
         if applied.code != OK:
             return
@@ -265,7 +274,8 @@ class Attachments:
             self._replies.end(conn, "expired", str(error))
 
     def _opened(self, applied: Applied) -> None:
-        """A session was created; perhaps for a connection of this node."""
+        """Complete the handshake if this server proposed the open, or close the session if the open
+        was repeated or abandoned."""
         if applied.code != OK:
             return
         (secret_hash,) = applied.body
@@ -278,7 +288,8 @@ class Attachments:
             self._forwarder.forward(close)
 
     def _attached(self, applied: Applied) -> None:
-        """A session was attached: here, or elsewhere (then its connection here is obsolete)."""
+        """Close the session's older connection on this server, and complete the handshake if this
+        server proposed the attach."""
         if applied.code != 0:
             self._not_attached(applied.session)
             return
@@ -293,7 +304,7 @@ class Attachments:
             self._attach(pending, applied, last_seq)
 
     def _not_attached(self, session: int) -> None:
-        """The session had ended when its attach was applied: nobody attaches it any more."""
+        """Fail all pending attaches of a session that had ended when an attach was applied."""
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._take(key)
             self._forwarder.progress += 1
@@ -323,7 +334,8 @@ class Attachments:
             self._replies.resume(conn, Pause.HANDSHAKE)
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
-        """A native client may try again on its connection; ZooKeeper's has the one attempt."""
+        """Refuse a handshake. A native client may retry on its connection, but a ZooKeeper
+        connection is closed."""
         conn.fail_handshake()
         revision = self._store.machine.applied_index
         frame = conn.codec.error(xid, revision, error)
@@ -332,7 +344,7 @@ class Attachments:
         if conn.is_zookeeper:
             self._replies.close(conn)
 
-    # --- time and loss --------------------------------------------------------------------------
+    # --- timeouts and lost connections ------------------------------------------------------------
 
     def review_behind(self) -> None:
         """Start the handshakes whose revision this server has reached, and fail those that have
@@ -353,7 +365,7 @@ class Attachments:
 
     @property
     def has_waiting(self) -> bool:
-        """Some handshake has not been answered yet."""
+        """Whether any handshake is unanswered."""
         return bool(self._pending or self._behind)
 
     def tick(self) -> None:
@@ -381,7 +393,9 @@ class Attachments:
             del self._spent[key]
 
     def _count_as_heartbeat(self, request: Connect) -> None:
-        """The secret cannot be checked while the entry that opens the session is unapplied here."""
+        """Report the session of a waiting handshake as alive if its secret matches. While the entry
+        that opens the session is unapplied here, the secret cannot be checked and is assumed to
+        match."""
         machine, session = self._store.machine, request.session_id
         row = machine.sessions.get(session)
         if _has_secret(request, row) if row else machine.applied_index < session:
@@ -407,15 +421,19 @@ class Attachments:
         )
 
     def lost(self, conn: Connection) -> None:
-        """The client has gone. Without a quorum thousands come and go: nothing is searched."""
+        """Forget the handshake of a closed connection.
+
+        This must not scan all handshakes, because thousands of clients reconnect repeatedly while
+        there is no quorum.
+        """
         self._behind.pop(conn, None)
         if conn.handshake in self._pending:
-            # Not sent again: a late attach would take the session from its client's next
-            # connection.
+            # The command must not be resent, because a late attach would take the session away from
+            # its client's next connection.
             self._take(conn.handshake)
 
     def unapplied(self) -> Iterable[bytes]:
-        """Commands that a new leader must get."""
+        """Return the commands of the pending handshakes, which must be resent to a new leader."""
         return [pending.command for pending in self._pending.values()]
 
 

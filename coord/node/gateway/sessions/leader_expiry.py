@@ -3,6 +3,11 @@
 Extends deadlines from the heartbeat batches of all servers, acknowledges each batch once a quorum
 has confirmed the leadership, and proposes a log entry for each session that has timed out
 (guarantee 4 in docs/guide/guarantees.md). The timing rules are in ``coord.session.expiry``.
+
+An acknowledgement promises a client that its session will not expire within one timeout of sending
+the heartbeat, and the client relies on its locks for that long. The leader must therefore not
+acknowledge a heartbeat if a newer leader may already be counting the timeout, or if the session's
+expiry has been proposed.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ SCANNED_AT_ONCE: Final = 2_000
 
 
 class _Unconfirmed(NamedTuple):
-    """A batch of contacts whose sender (None: this node) waits for the acknowledgement."""
+    """A heartbeat batch that awaits its acknowledgement. ``peer`` is None for this server's own."""
 
     round: int
     peer: NodeId | None
@@ -52,20 +57,23 @@ class LeaderExpiry:
         self._rounds = context.rounds
         self._policy = ExpiryPolicy(context.settings.raft.id, context.settings.grace_ms)
         self._scan: set[int] | None = None
-        """Collects ``_ending``, while a job searches the log."""
+        """The future value of ``_ending``, while a job searches the log for it."""
         self._ending: set[int] = set()
         """The sessions that unapplied entries of earlier leaders expire."""
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
-        """Batches counted, not yet acknowledged. Invariant: rounds do not fall."""
+        """Batches that are recorded but not acknowledged. Invariant: their rounds never
+        decrease."""
         self.has_more = False
-        """Overdue or unloaded sessions may be left, so the next tick checks again."""
+        """Whether overdue or unloaded sessions may remain, so that the next tick must check
+        again."""
         self._last_proposed = 0
 
     def on_heartbeats(
         self, peer: NodeId, incarnation: Incarnation, message: SessionHeartbeats
     ) -> None:
-        """A gateway's batch; unanswered unless contact counts here."""
+        """Handle another server's heartbeat batch. It gets no reply while the policy is
+        inactive."""
         self._spaces.told(
             peer, has_space=message.has_space, fits_without_history=message.fits_without_history
         )
@@ -81,9 +89,17 @@ class LeaderExpiry:
         now_ms: int,
         is_confirmed: bool = False,
     ) -> None:
-        """Extend deadlines now, acknowledge after a read round that began after the batch came:
-        it proves that no newer leader had started its deadlines before. ``is_confirmed``: the
-        batch itself proves that."""
+        """Extend the deadlines of a batch's sessions, and acknowledge the batch once that is safe.
+
+        A deposed leader could acknowledge heartbeats that its successor never sees, and the
+        successor would expire the sessions too early. The acknowledgement therefore waits for a
+        read round that starts after the batch arrived (dissertation §6.4). The round proves that
+        any later leader starts the sessions' full timeouts after the heartbeats were sent.
+        ``is_confirmed`` means that the batch itself proves this, because its sender is in this term
+        and forms a quorum with this leader.
+
+        ``pairs`` holds (session, milliseconds since its last contact).
+        """
         refused = self._policy.record_heartbeats(pairs, now_ms)
         if refused is None:
             return
@@ -99,8 +115,9 @@ class LeaderExpiry:
         self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
 
     def on_round_confirmed(self, confirmed: int) -> None:
-        """This node led when the rounds up to ``confirmed`` began. Heartbeats read nothing, so they
-        do not wait until the round's index is applied."""
+        """Acknowledge the batches of the rounds up to ``confirmed``, for which a quorum has
+        confirmed this leader. Heartbeats read no state, so they do not wait until the round's index
+        is applied."""
         done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
         self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
         for _, peer, batch, refused in done:
@@ -114,21 +131,22 @@ class LeaderExpiry:
             self._driver.post(peer, SessionHeartbeatsConfirmed(batch, refused, has_space))
 
     def deadlines(self) -> Iterator[tuple[int, int]] | None:
-        """(session, when its timeout ends unless it is heard); None unless this node leads."""
+        """Return (session, deadline in monotonic ms) for each session, or None unless this server
+        leads."""
         return self._policy.deadlines()
 
     def deactivate(self) -> None:
-        """Decide nothing until this server is known to lead again."""
+        """Stop acknowledging heartbeats and expiring sessions until ``activate`` succeeds again."""
         self._unconfirmed.clear()
         self._policy.deactivate()
         self._ending, self._scan = set(), None
 
     def activate(self) -> None:
-        """Start to count contact if this server leads. Called on each batch and leader change.
+        """Start to track deadlines if this server leads. Called after each batch and leader change.
 
-        A new leader does not wait for a backlog of apply, during which its clients would get no
-        heartbeat replies. It first searches that backlog for expiries, because it must not tell a
-        client that its session lives if an earlier leader has ended it.
+        A new leader does not wait until it has applied its backlog, because clients would get no
+        heartbeat replies meanwhile. It first searches the backlog for expiry entries, because it
+        must not acknowledge the heartbeats of a session that an earlier leader has expired.
         """
         if self._driver.accepts_proposals:
             self._scan = None
@@ -158,7 +176,7 @@ class LeaderExpiry:
                 yield None
 
     def _start(self) -> None:
-        """Every session has its whole timeout again."""
+        """Activate the policy, which gives every session its full timeout again."""
         if not self._policy.is_active:
             sessions = self._store.machine.sessions.rows
             self._policy.activate(sessions, self._lookup, self._clock.monotonic_ms())
@@ -169,7 +187,7 @@ class LeaderExpiry:
         return None if row is None else (row.generation, row.timeout_ms)
 
     def on_control(self, applied: Applied) -> None:
-        """A session was opened, attached or ended successfully."""
+        """Update the deadlines after a session was opened, attached or ended."""
         if applied.kind in (commands.OPEN_SESSION, commands.ATTACH_SESSION):
             row = self._store.machine.sessions.get(applied.session)
             if row is not None:
@@ -179,8 +197,9 @@ class LeaderExpiry:
             self._policy.closed(applied.session)
 
     def check(self) -> None:
-        """Propose the end of sessions that were silent too long; called every CHECK_INTERVAL_MS."""
+        """Propose the expiry of overdue sessions. Called every CHECK_INTERVAL_MS."""
         self._policy.free_some()
+        # Propose no more until the previous batch of expiries is applied.
         if self.has_more and self._policy.is_ending(self._last_proposed):
             return
         self.has_more = False
@@ -191,8 +210,9 @@ class LeaderExpiry:
         if not ends:
             return
         self._last_proposed = ends[-1].session
-        # Once queued, a proposal is in doubt until the log or a new term has decided: the policy
-        # refuses the session's contact until then.
+        # A queued proposal may commit at any time, so the policy refuses the session's heartbeats
+        # until the entry is applied or the term changes. Only a proposal that was never queued can
+        # be withdrawn.
         proposals = [commands.expire_session(*end) for end in ends]
         if not self._driver.propose(proposals):
             for end in ends:

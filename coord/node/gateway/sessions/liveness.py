@@ -1,6 +1,11 @@
 """Sends session heartbeats to the leader in batches and answers pings once it acknowledges them.
 
 Heartbeats bypass the log. ``leader_expiry`` receives them and decides which sessions expire.
+
+A native client's ping is answered only after the leader's acknowledgement, because the client
+relies on its locks for one session timeout after sending it. ZooKeeper pings are answered at once.
+To keep those replies valid, a server that gets no acknowledgement for half the expiry grace period
+closes its ZooKeeper connections.
 """
 
 from __future__ import annotations
@@ -32,7 +37,7 @@ class _Ping(NamedTuple):
 
 
 class Liveness:
-    """Session heartbeats of this server's clients. ``expiry`` is the leader's end of them."""
+    """The session heartbeats of this server's clients. ``expiry`` handles them on the leader."""
 
     def __init__(self, context: Context, spaces: SpaceTracker) -> None:
         self._driver = context.driver
@@ -45,34 +50,38 @@ class Liveness:
         self._spaces = spaces
         self.expiry: LeaderExpiry = LeaderExpiry(context, spaces, self._confirmed)
         self.is_cut_off = False
-        """The leader has not confirmed this server's heartbeats for too long, so a reply to a
-        ZooKeeper ping might not be true."""
+        """Whether the leader has not acknowledged this server's heartbeats for so long that a reply
+        to a ZooKeeper ping could report an expired session as alive."""
         self.controls: Counter[int] = Counter()
         """Sessions opened, attached, closed and expired in the cluster, by the command's kind."""
         self._contacts: dict[int, int] = {}
-        """Sessions heard since the last batch, and when first."""
+        """The time of each session's first request since the last batch."""
         self.now_ms = clock.monotonic_ms()
-        """As of the last tick."""
+        """The monotonic time at the last tick."""
         self._heartbeats = HeartbeatBatch(clock.monotonic_ms(), context.settings.grace_ms)
 
     def heard(self, session: int) -> None:
-        """Any request of this session arrived. Hot path: dated by the first contact since the
-        last batch and by the last tick, which is early by less than BATCH_INTERVAL_MS + TICK_MS;
-        only heartbeats (:meth:`ping`), on which holds stand, are dated exactly."""
+        """Count a request as a heartbeat of its session.
+
+        This is a hot path, so it reads no clock and records only the first request since the last
+        batch. The recorded time is early by less than BATCH_INTERVAL_MS + TICK_MS. Only ``ping``
+        records the exact time, because clients derive the validity of their locks from pings.
+        """
         if session not in self._contacts:
             self._contacts[session] = self.now_ms
 
     def ping(self, conn: Connection, xid: int) -> None:
-        """A heartbeat: answered once the leader has acknowledged its batch."""
+        """Record a native client's ping. It is answered once the leader acknowledges its batch."""
         self._heartbeats.ping(conn.session, _Ping(conn, xid), self._clock.monotonic_ms())
 
     def send_batch(self) -> None:
-        """Called every BATCH_INTERVAL_MS."""
+        """Send the recorded heartbeats to the leader. Called every BATCH_INTERVAL_MS."""
         now_ms = self._clock.monotonic_ms()
         contacts, self._contacts = self._contacts, {}
         self._heartbeats.heard_all(contacts)
         for session, conn in self._attached.items():
-            # While this server does not read a socket, the silence is not the client's.
+            # A client must not expire because this server has stopped reading its socket, unless
+            # the cause is that the client does not read its replies.
             if conn.paused and not conn.is_congested:
                 self._heartbeats.heard(session, now_ms)
         self._set_cut_off(self._heartbeats.is_cut_off(now_ms))
@@ -91,7 +100,7 @@ class Liveness:
             self._driver.post(leader, message)
 
     def on_confirmed(self, message: SessionHeartbeatsConfirmed) -> None:
-        """The leader's answer to one of our batches."""
+        """Handle the leader's acknowledgement of a batch."""
         self._confirmed(*message)
 
     def _confirmed(self, batch: int, refused: list[int], has_space: bool) -> None:
@@ -101,7 +110,8 @@ class Liveness:
             self._scheduler.start(self._answer(pings), named("Ping"), Priority.CONTROL)
 
     def _answer(self, pings: list[Hashable]) -> Job:
-        """A late reply is still true, because its promise counts from when the ping was sent."""
+        """Answer pings in steps. A delay is safe, because the client counts from when it sent the
+        ping."""
         for ping in pings:
             assert isinstance(ping, _Ping)
             self._replies.answer_ping(ping.conn, ping.xid)
@@ -114,8 +124,9 @@ class Liveness:
         return self.is_cut_off and self._offers_read_only
 
     def _set_cut_off(self, is_cut_off: bool) -> None:
-        """ZooKeeper's clients must move to another server, or reconnect in read-only mode. Those
-        in read-only mode reconnect when the quorum is back."""
+        """Close all ZooKeeper connections on losing contact with the leader, so that their clients
+        move to another server or reconnect in read-only mode. Close the read-only connections when
+        contact returns, so that their clients attach normally."""
         if is_cut_off != self.is_cut_off:
             self.is_cut_off = is_cut_off
             if is_cut_off:
@@ -130,20 +141,26 @@ class Liveness:
             self._replies.close_many([it for it in conns if session in (None, it.session)])
 
     def on_leadership(self) -> None:
-        """Term or leader changed: what was sent to the old leader goes to the new one."""
+        """Handle a change of term or leader. Unacknowledged heartbeats are sent again."""
         self._heartbeats.leader_changed()
         self._spaces.on_leadership()
         self.expiry.deactivate()
 
     def on_control(self, applied: Applied) -> None:
-        """A session was opened, attached or ended."""
+        """Count an applied entry that opens, attaches or ends a session, and pass it to
+        ``expiry``."""
         if applied.code != 0:
             return
         self.controls[applied.kind] += 1
         self.expiry.on_control(applied)
 
     def slept(self) -> None:
-        """This process did not run for longer than an election timeout: it decides nothing until
-        it leads again, and ZooKeeper's clients are not told that they are alive."""
+        """Handle a stall of this process that lasted longer than an election timeout.
+
+        Another leader may have been elected meanwhile and may have expired sessions. This server
+        therefore stops expiring sessions until it is known to lead again. If its last
+        acknowledgement is too old, it closes its ZooKeeper connections before answering their
+        queued pings.
+        """
         self._set_cut_off(self._heartbeats.is_cut_off(self._clock.monotonic_ms()))
         self.expiry.deactivate()

@@ -35,10 +35,11 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
-"""Of cached ACLs, in one step."""
+"""The bytes of cached ACLs that are checked in one step."""
 CHECKED_AT_ONCE: Final = 500
 DELETED_AT_ONCE: Final = 128
-"""Of a long revision. Checking a deleted znode searches history, and takes about 30 µs."""
+"""Deletes of a long revision that are checked in one step. Each searches history, for about 30
+µs."""
 CONGESTED_MS: Final = 5
 """How long replay waits before it tries a full socket again."""
 
@@ -103,7 +104,7 @@ class CatchUp:
         while True:
             missed = self._history.after(self._reader(), revision, request.path)
             if missed.end == revision < self._reader().revision:
-                yield  # The next revision is long, and not read to its end yet.
+                yield  # The next revision is long and has not been read completely yet.
                 continue
             events = yield from self._readable(conn, request, missed)
             if events and request.mode == StreamMode.ONE_SHOT:
@@ -145,7 +146,8 @@ class CatchUp:
                         # A stream that paused for every event would never catch up with a writer.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
-                    # The latest ACL of a znode whose delete was trimmed would count as open.
+                    # Raise CompactedError if history has dropped the event during a pause. The ACL
+                    # of a deleted znode could then be lost, and would count as open.
                     self._reader_for(event)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
@@ -185,7 +187,8 @@ class CatchUp:
         return reader
 
     def _history_access(self) -> HistoryAccess:
-        """Shared until the tree changes: after a failover many streams replay the same paths."""
+        """Return the access checker, which is shared until the tree changes. After a failover, many
+        streams replay the same paths."""
         reader, cached = self._reader(), self._access
         if cached is None or cached[0] is not reader or cached[1] != reader.revision:
             cached = self._access = (reader, reader.revision, HistoryAccess(reader))
@@ -195,7 +198,7 @@ class CatchUp:
 def _parts(
     events: list[WatchEvent], *, with_values: bool
 ) -> Iterator[tuple[list[WatchEvent], bool]]:
-    """Each part, with whether it ends its revision. A long revision is split as it is sent."""
+    """Yield each part, and whether it ends its revision. A long revision is split as it is sent."""
     for at in range(0, len(events), PART_EVENTS_MAX):
         end = at + PART_EVENTS_MAX
         for revision, of_revision in groupby(events[at:end], lambda event: event.revision):
@@ -206,6 +209,6 @@ def _parts(
 
 
 def bookmark_frame(conn: Connection, watch_id: int, revision: int) -> bytes:
-    """Tells a stream that it has received everything up to ``revision``."""
+    """Encode a bookmark, which says that the stream is complete up to ``revision``."""
     nothing = conn.codec.changes((), with_values=False)
     return conn.codec.events(watch_id, revision, 0, True, nothing)

@@ -1,7 +1,8 @@
-"""Matches applied batches against the watches, and hands the events to their connections.
+"""Matches applied batches against the watches, and passes the events to their connections.
 
-If matching needs more than one step, it runs alone: apply and reads wait, so no watch is set in
-between and no reply overtakes an event.
+If matching needs more than one step, apply, reads and other jobs wait until it ends. A read served
+in between would reflect the batch before its events are queued, and a watch set by that read could
+fire for a change that the client has already seen.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ class Delivery:
         self._peers = context.driver.outbox
         self._streams = streams
         self._heard: Container[object] = ()
-        """The recipients so far of the batch that is being matched."""
+        """The recipients found so far for the batch that is being matched."""
 
     def publish(self, batch: AppliedBatch, first: Steps[None] | None = None) -> None:
         """Start to deliver a batch's events. The caller then queues its replies and flushes.
 
-        ``first``: steps that must end before matching, and that also run alone.
+        The steps in ``first`` run before matching, and other work waits for them too.
         """
         assert not self._queues.is_matching, "apply waits while a batch is matched"
         is_short = first is None and len(batch.changes) <= LISTED_CHANGES_AT_ONCE
@@ -75,7 +76,8 @@ class Delivery:
         if self._registry.total():
             yield from matching.steps(batch.changes)
         if len(matching.heard) > MANY_RECIPIENTS:
-            self._peers.hurry()  # Watchers on other servers need not wait for these.
+            # Send pending Raft messages first, so that watchers on other servers are not delayed.
+            self._peers.hurry()
         if matching.heard:
             room = STEP_ITEMS
             for items in self._distribute(batch, matching):
@@ -87,7 +89,8 @@ class Delivery:
         self._queues.end_matching()
 
     def _distribute(self, batch: AppliedBatch, matching: Matching) -> Iterator[int]:
-        """Yields the number of items that it has handled."""
+        """Pass the events to their connections, yielding the amount of work done since the last
+        yield."""
         publication = Publication(batch, matching.events, self._tree.get)
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)

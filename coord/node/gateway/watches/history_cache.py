@@ -20,17 +20,17 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 REPLAY_CHANGES: Final = 256
-"""Changes of history read at a time: about 5 ms, ..."""
+"""The changes of history that are read at a time, which takes about 5 ms."""
 REPLAY_BYTES: Final = 1 * MIB
-"""... unless their values come to more: then a slice ends behind the revision that has it."""
+"""A slice ends early with the revision at which its changes reach this size."""
 LONG_REVISION_CHANGES: Final = 512
-"""A slice is cut short past this, and a revision that is longer is read in steps."""
+"""The most changes in a slice of several revisions. A longer revision is read in steps."""
 LONG_REVISION_BYTES: Final = 2 * MIB
-"""The same for the size of its changes."""
+"""Like LONG_REVISION_CHANGES, for the size of the changes."""
 PAST_BYTES_KEPT: Final = 32 * MIB
-"""Of all slices together, but for the newest read."""
+"""The memory limit for all cached slices. The slice that was read last is kept regardless."""
 _CHANGE_BYTES: Final = 1 * KIB
-"""What a change takes beside its values; an empty slice takes as much."""
+"""The memory overhead of a change, and of an empty slice."""
 
 _after: Final = attrgetter("after")
 _revision: Final = attrgetter("revision")
@@ -52,7 +52,7 @@ class _Slice(NamedTuple):
     end: int
     changes: list[Change]
     paths: set[str]
-    """Those that changed and all above them: streams on others hear nothing."""
+    """The changed paths and their ancestors. A stream on any other path can skip the slice."""
     size: int
     unread: Unread
 
@@ -60,7 +60,7 @@ class _Slice(NamedTuple):
 class HistoryCache:
     """Keeps the slices of history that were read recently.
 
-    Invariant: they are in order and do not overlap.
+    Invariant: the slices are in revision order and do not overlap.
     """
 
     def __init__(self) -> None:
@@ -70,8 +70,11 @@ class HistoryCache:
         """The long revision that is being read. Nothing else is read meanwhile."""
 
     def after(self, reader: TreeReader, revision: int, path: str) -> Missed:
-        """What a stream on ``path`` has missed after ``revision``: a slice at most, and at most one
-        is read. Raises CompactedError."""
+        """Return the next changes after ``revision`` that may concern a stream on ``path``.
+
+        The result covers at most one slice of changes, and a call reads at most one slice from the
+        journal. Raises CompactedError.
+        """
         if self._long is not None:
             piece, _, source = self._long
             if source is not reader or piece.after < reader.floor:  # The rest cannot be read.
@@ -103,8 +106,8 @@ class HistoryCache:
         self._size = 0
 
     def _read(self, reader: TreeReader, revision: int, at: int) -> None:
-        """Read the slice after ``revision``, which becomes number ``at``: it ends where the next
-        one begins."""
+        """Read the slice after ``revision`` and insert it at index ``at``. It ends no later than
+        the next cached slice begins."""
         wanted = self._kept[at].after if at < len(self._kept) else reader.revision
         # Rows without changes, such as failed writes, take time too.
         end = reader.journal().step_end(revision, wanted)
@@ -153,7 +156,8 @@ class HistoryCache:
             self._long = piece, rest, reader
 
     def _keep(self, piece: _Slice, at: int) -> None:
-        """The oldest go first: most streams are past them."""
+        """Cache a slice. The lowest revisions are evicted first, because most streams are past
+        them."""
         self._kept.insert(at, piece)
         self._size += piece.size
         while self._size > PAST_BYTES_KEPT and len(self._kept) > 1:

@@ -103,8 +103,8 @@ class Streams:
         self._subtrees.update(changes)
 
     def fall_behind(self, conn: Connection, heard: Heard, revision: int) -> Heard:
-        """Let a connection's lasting streams replay from history what follows ``revision``, as fast
-        as the client reads. Returns the events that must still be sent."""
+        """Switch a connection's persistent and recursive streams to replaying history after
+        ``revision``, at the pace of the client. Returns the events that must still be queued."""
         # Events must precede the replies that reflect them, so no reply may be pending.
         is_busy = conn.in_flight or conn.pause_reasons & ~int(Pause.CONGESTED)
         if is_busy or revision < self._tree.reader.floor:
@@ -123,7 +123,7 @@ class Streams:
         return rest
 
     def bookmark(self) -> None:
-        """Tell idle streams how far they have got. Called every half BOOKMARK_MS."""
+        """Send bookmarks to idle streams, and drop unused caches. Called every half BOOKMARK_MS."""
         since, self._bookmarked = self._bookmarked, self._tree.reader.revision
         self._scheduler.run(self._send_bookmarks(since), named("bookmarks"))
         self._catch_up.expire()

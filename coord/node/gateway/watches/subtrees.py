@@ -1,4 +1,4 @@
-"""Builds the listing that opens a watch stream, in steps, once for all who ask for the same one.
+"""Builds the listing that opens a watch stream, in steps, and shares it between equal requests.
 
 A listing that needs more than one step reads a pinned tree. If the subtree changes meanwhile, the
 stream replays those changes from history.
@@ -32,7 +32,7 @@ LIST_BYTES_MAX: Final = 1 * MIB
 ENTRIES_AT_ONCE: Final = 400
 SHARED_ACL_ENTRIES_MAX: Final = 4
 PINNED_MAX: Final = 4
-"""Listings in progress. A request that finds no room advances the oldest instead."""
+"""The most listings in progress. At the limit, a new request first advances the oldest one."""
 KEPT_MAX: Final = 8
 _SYSTEM: Final = "/zookeeper"
 
@@ -44,7 +44,7 @@ class Subtree:
         self.revision = reader.revision
         self.entries: list[tuple[str, bytes | None, bytes]] = []
         self.is_current = True
-        """Nothing in the subtree has changed since ``revision``."""
+        """Whether the subtree is unchanged since ``revision``."""
         self.is_done = False
         self.is_too_large = False
         self.is_pinned = False
@@ -54,13 +54,15 @@ class Subtree:
         self._who = who
         self._acls: list[tuple[Acl, ...]] = []
         self._entered: dict[str, bool] = {}
-        """Every page asks again about the ancestors of its cursor, whose ACLs can be long."""
+        """Cached read permissions by path. Every page checks the ancestors of its cursor again, and
+        their ACLs can be long."""
         self._is_private = False
-        """It leaves out znodes, or has ACLs that are too long to check for another client."""
+        """Whether the listing omits znodes, or has ACLs too long to check for another client."""
         self._steps = self._build()
 
     def step(self) -> None:
-        """Take one step. The first must follow the constructor at once."""
+        """Take one step. The first must follow the constructor at once, as the tree is not pinned
+        yet."""
         self.is_idle = False
         if not advance(self._steps):
             self._finish()
@@ -79,7 +81,8 @@ class Subtree:
             self._reader.close()
 
     def suits(self, who: Who, since: int) -> bool:
-        """Whether a listing made for ``who`` at or after ``since`` could have been this one."""
+        """Whether this listing can be shared with a request by ``who`` that arrived at revision
+        ``since``."""
         if who == self._who:
             return not self._is_private or self.revision >= since
         pairs = zip(self.entries, self._acls, strict=True)
@@ -136,7 +139,8 @@ class Subtree:
             found = self._reader.get(path)
             assert found is not None, "the znode was listed at this revision"
             self.entries[at] = (path, found[0], stat)
-            if self._reader.is_restricted:  # Its record contains the ACL, which can be long.
+            # The znode's record contains its ACL, which can be long.
+            if self._reader.is_restricted:
                 yield from self._reader.load_acl(path)
 
     def _enters(self, path: str) -> bool:
@@ -209,7 +213,8 @@ class Subtrees:
             self._reader = None
 
     def _follow(self, reader: TreeReader) -> None:
-        """Installing a snapshot replaces the reader, and reports no changes."""
+        """Drop all listings if a snapshot was installed, which replaces the reader and reports no
+        changes."""
         if reader is not self._reader:
             self._reader = reader
             for listing in self._live:

@@ -64,14 +64,19 @@ class WatchRequests:
         self._replies.reply(conn, xid)
 
     def _set(self, conn: Connection, xid: int, request: rq.SetWatches) -> Steps[None]:
-        """Each watch either fires for what came after the request's revision or is armed. A change
-        between two steps triggers the watches armed already, and is found by the others."""
+        """Restore a reconnected client's watches, in steps.
+
+        A one-shot watch fires at once if its znode changed after the request's revision, and is
+        armed otherwise. No change between two steps is missed: it triggers the watches that are
+        already armed, and the remaining watches detect it when they are restored.
+        """
         for count, (kind, path) in enumerate(_armed_in(request)):
             if count and not count % REARMED_AT_ONCE:
                 yield
             event = self._restore(conn, kind, path, request.revision)
             if kind in _ONE_SHOTS and self._tree.reader.is_restricted:
-                # Also without an event, because the lookup has read the whole ACL.
+                # This pause is needed even without an event, because the lookup has read the whole
+                # ACL.
                 yield from self._tree.reader.load_acl(path)
                 if event is not None:  # The znode may have changed during the load.
                     event = self._restore(conn, kind, path, request.revision)
@@ -128,6 +133,6 @@ class WatchRequests:
 
 
 def _armed_in(request: rq.SetWatches) -> Iterator[tuple[str, str]]:
-    """(kind, path) of every watch the client holds, in the order ZooKeeper goes through them."""
+    """Return (kind, path) for each watch in the request, in the order that ZooKeeper uses."""
     lists = zip(request._fields[1:], request[1:], strict=True)
     return chain.from_iterable(((kind, path) for path in paths) for kind, paths in lists)

@@ -28,9 +28,10 @@ if TYPE_CHECKING:
     from coord.node.gateway.context import Context
 
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
-"""They carry no ACL."""
+"""The writes that carry no ACL."""
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
-"""A transaction of these is accepted when space is short. Releasing a lock is one."""
+"""A transaction of only these operations, such as a lock release, is accepted when space is
+short."""
 _PERSISTENT: Final = int(CreateMode.PERSISTENT)
 _STAT_BYTES: Final = 100
 
@@ -50,10 +51,10 @@ class Command(NamedTuple):
     payload: bytes
     operations: int
     result_bytes: int
-    """About the size of a transaction's result, or 0 for a single write."""
+    """The estimated size of a transaction's result, or 0 for a single write."""
     frees_space: bool
     prerequisites: tuple[bytes, ...]
-    """The commands to propose ahead of it."""
+    """The commands to propose ahead of this one."""
     source: DeferredWrite | None = None
     """The write as it was sent, if the command depends on the tree."""
     revision: int = 0
@@ -61,7 +62,7 @@ class Command(NamedTuple):
 
 
 class WriteEncoder:
-    """Its methods raise CoordError for a write that is refused without using its seq."""
+    """Encodes writes. The methods raise CoordError to refuse a write without using its seq."""
 
     def __init__(self, context: Context) -> None:
         self._tree = context.tree

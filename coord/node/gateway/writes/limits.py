@@ -1,8 +1,8 @@
 """Checks writes against this server's limits and the cluster's feature level.
 
-The checks precede the log, and the one setting that only apply can check travels in the entry, so
-servers with different settings still agree on every result. A refused operation is replaced by a
-``Refuse``, as in ``quota_writes``.
+The checks run before a write enters the log. The one setting that only apply can check is stored in
+the entry, so servers with different settings still agree on every result. A refused operation is
+replaced by a ``Refuse``, as in ``quota_writes``.
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ class WriteLimits:
         self._ephemerals_max = context.settings.ephemerals_per_session_max
 
     def allows_multi(self, count: int) -> bool:
-        """Whether ``checked`` leaves any ``count`` operations alone that have ASCII paths and
-        create no ephemeral znode."""
+        """Whether ``checked`` accepts any multi of ``count`` operations unchanged, provided that
+        they have ASCII paths and create no ephemeral znode."""
         is_old = self._store.machine.feature_level < LIMITS_LEVEL
         return not is_old and count * MULTI_OPERATION_BYTES <= self._multi_bytes_max
 
@@ -85,12 +85,14 @@ class WriteLimits:
             return True
 
     def _room(self, conn: Connection) -> int:
-        """Writes in flight are not counted, so a session can pass the limit by one window."""
+        """Return how many more ephemeral znodes the session may create. Writes in flight are not
+        counted, so a session can exceed the limit by one write window."""
         row = self._store.machine.sessions.get(conn.session)
         return self._ephemerals_max - (row.ephemerals if row else 0)
 
     def checked(self, conn: Connection, request: Any) -> Any:
-        """The write to propose in place of ``request``."""
+        """Return the write to propose, which is ``request`` unless a check has refused or altered
+        it."""
         is_old = self._store.machine.feature_level < LIMITS_LEVEL
         kind = type(request)
         is_multi = kind is rq.Multi
@@ -123,8 +125,8 @@ class WriteLimits:
         return rq.Multi(tuple(operations)) if is_multi else operations[0]
 
     def with_setting(self, multi: bytes) -> bytes:
-        """An encoded multi, with ``limits.multi_bytes_max`` as its last field unless it is the
-        default or a member could not read it."""
+        """Append ``limits.multi_bytes_max`` to an encoded multi, unless it has its default value or
+        the feature level does not allow the field."""
         is_default = self._multi_bytes_max == LEVEL_2.txn_history_bytes
         if is_default or self._store.machine.feature_level < LIMITS_LEVEL:
             return multi
@@ -144,7 +146,11 @@ class WriteLimits:
             raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
 
     def _check_mode(self, mode: int) -> None:
-        """A client learns of the mode when it attaches, so this server cannot lag behind that."""
+        """Refuse the lock waiter mode below its feature level.
+
+        No read round is needed. A client learns from its handshake with this server whether the
+        mode is available, so this server has already applied that level.
+        """
         if mode == rq.LOCK_WAITER and self._store.machine.feature_level < LOCK_WAITER_LEVEL:
             text = f"mode {mode} requires feature level {LOCK_WAITER_LEVEL}: {HOW_TO_RAISE}"
             raise BadArgumentsError(text).at_limit("feature_level")
@@ -171,7 +177,7 @@ class WriteLimits:
 
 
 _SKIPPED: Final = rq.Refuse(BadArgumentsError.code, "")
-"""Takes the place of the operations after a refused one, which are never tried."""
+"""Replaces each operation after a refused one. Apply never reaches these."""
 
 
 def _creates_ephemeral(operation: Any) -> bool:
@@ -180,14 +186,15 @@ def _creates_ephemeral(operation: Any) -> bool:
 
 
 def _check_quota_scans(operations: Sequence[Any]) -> None:
-    """Release 0.1.0 serves nobody while it counts a subtree."""
+    """Refuse a multi that makes apply count several subtrees. Release 0.1.0 serves no requests
+    while it counts one."""
     if sum(type(each) is rq.Create and has_counted(each.path) for each in operations) > 1:
         text = f"a transaction that creates several zookeeper_stats znodes {_UPGRADE}"
         raise BadArgumentsError(text).at_limit("feature_level")
 
 
 def _at_level_1(operation: Any) -> Any:
-    """The operation as release 0.1.0 can apply it. Raises BadArgumentsError."""
+    """Return the operation in a form that release 0.1.0 can apply. Raises BadArgumentsError."""
     kind = type(operation)
     if kind is rq.Refuse:
         return operation

@@ -60,7 +60,8 @@ class PartSender:
             self._send(conn, commands.entry_count(self._writes[conn].command))
 
     def sent(self, conn: Connection, seq: int, command: bytes) -> Iterator[bytes]:
-        """The entries of a write in flight that have been sent, to send them again."""
+        """Yield the entries of a write in flight that were already sent, so that they can be
+        resent."""
         write = self._writes.get(conn)
         count = write.sent if write and write.seq == seq else commands.entry_count(command)
         for number in range(count):

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 def answer_to(
     conn: Connection, seq: int, store: MemberStore
 ) -> CoordError | tuple[int, int, tuple[Any, ...]]:
-    """What to say to write ``seq``, which is not the next: a refusal in its order, or the stored
-    (code, revision, body)."""
+    """Return the answer to a write whose ``seq`` is not the expected one: either an error, which
+    the caller must send in session order, or the stored (code, revision, body)."""
     if conn.phase is not Phase.ATTACHED:
         return NotReadyError("open or attach a session before writing")
     if seq > conn.next_seq:
@@ -56,8 +56,8 @@ def visible_result(
 def result_frame(
     tree: TreeReader, conn: Connection, xid: int, code: int, revision: int, body: tuple[Any, ...]
 ) -> bytes:
-    """The reply that carries a write's result. A refused one's ``body`` is (message,) or
-    (message, detail)."""
+    """Encode a write's result as a reply. The ``body`` of a failed write is (message,) or (message,
+    detail)."""
     if code == OK:
         return conn.codec.reply(xid, revision, body)
     code, body = visible_result(tree, conn.identities_here, code, body)

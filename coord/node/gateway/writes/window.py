@@ -32,14 +32,14 @@ if TYPE_CHECKING:
 WINDOW_BYTES: Final = 256 * KIB
 OPERATION_BYTES: Final = 512
 SMALL_BYTES_MAX: Final = 8 * KIB
-"""Including its operations, so that a lock's transaction is a small write."""
+"""The most that a small write may cost, counting its operations. A lock's transaction fits."""
 EXEMPT_IN_FLIGHT_MAX: Final = 8
 LOST_BYTES_MAX: Final = 16 * KIB
 LOST_IN_FLIGHT_MAX: Final = 16
-"""A connection that has ended cannot wait. More of its writes are exempt, so that a close behind
-them still releases its locks."""
+"""The exemption for a closed connection, which cannot wait for the window. It is larger so that a
+close queued behind its writes still releases its locks."""
 READ_IN_QUEUE_MAX: Final = 16
-"""Queued connections whose sockets are still read. Reading all would take unbounded memory."""
+"""The most queued connections whose sockets are still read. Reading all takes unbounded memory."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
 
 
@@ -53,7 +53,8 @@ class Window:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
-        """As of the last tick. The reserve is far more than one tick can write."""
+        """Whether this server had space at the last tick. The reserve far exceeds one tick's
+        writes."""
         self._spaces = spaces
         self._used = 0
         self._queue: dict[Connection, None] = {}
@@ -93,7 +94,11 @@ class Window:
         return ""
 
     def cost_of(self, conn: Connection, command: Command, is_its_turn: bool) -> int | None:
-        """Return what a write occupies in the window if it is proposed now. None: it must wait."""
+        """Return the room that a write takes in the window if proposed now, or None if it must
+        wait.
+
+        An exempt write costs 0. ``is_its_turn`` means that the connection has just left the queue.
+        """
         if conn.is_zookeeper and self._overload():
             return None
         cost = len(command.payload) + OPERATION_BYTES * command.operations

@@ -104,7 +104,8 @@ class Writer:
         return self._encoder.depends_on_tree(conn, request)
 
     def serve(self, conn: Connection, xid: int, write: DeferredWrite) -> None:
-        """Encode a deferred write, whose read round is confirmed."""
+        """Encode a deferred write, whose read round is confirmed. It stays first in the queue
+        meanwhile."""
         conn.wait_first(Waiting(xid, write, 0, 0, 0))
         self._jobs.start(conn, xid, write.request, self._encode(conn, xid, write))
 
@@ -119,7 +120,8 @@ class Writer:
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
         """Propose the connection's next write, or refuse it, or queue it for the window."""
         if is_its_turn and command.source is not None and command.revision < self._acl_revision:
-            conn.wait_first(Waiting(xid, command.source, 0, 0, 0))  # It is encoded again.
+            # An ACL changed while the write waited for the window, so it is encoded again.
+            conn.wait_first(Waiting(xid, command.source, 0, 0, 0))
             return
         refusal = self._window.refusal(conn, command)
         if refusal is not None:
@@ -159,16 +161,17 @@ class Writer:
             self._replies.put(conn, result_frame(self._tree.reader, conn, xid, *answer))
 
     def _refuse_in_order(self, conn: Connection, xid: int, error: CoordError) -> None:
-        """The refusal follows the replies to earlier writes, and precedes all queued requests."""
+        """Refuse a write after the replies to earlier writes, and before all queued requests."""
         if conn.in_flight:
             conn.wait_first(Waiting(xid, error, 0, 0, 0))
         else:
             self._replies.refuse(conn, xid, error)
 
     def unapplied(self) -> Iterator[bytes]:
-        """Yield the commands that a new leader must get, each session's in order."""
+        """Yield the commands that must be resent to a new leader, in order for each session."""
         if not self._window.writes_in_flight:
-            return  # An idle server asks several times a second, and may have many connections.
+            # An idle server calls this several times a second, and may have many connections.
+            return
         for conn in self._attached.values():
             for seq, _, command, _ in conn.in_flight:
                 yield from conn.prerequisites.get(seq, ())
@@ -184,14 +187,15 @@ class Writer:
             self._acl_revision = batch.last
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
-        """Reply to an applied write. Returns False if the connection does not await it: it is a
-        duplicate, follows a gap that resending fills, or is of an older generation."""
+        """Reply to an applied write. Returns False if the connection is not waiting for this
+        result, because it is a duplicate, follows a gap that resending will fill, or has an older
+        generation."""
         in_flight = conn.in_flight
         if not in_flight or applied.generation != conn.generation:
             return False
         if applied.code == _GAP:
-            # An earlier write was overtaken or lost on its way to the leader. Nothing else notices
-            # that while other sessions' writes are applied.
+            # An earlier write was reordered or lost before it reached the leader. The forwarder's
+            # progress check does not detect this while other sessions' writes are being applied.
             self._forwarder.resend_later()
             return False
         if in_flight[0][0] != applied.seq:
@@ -223,8 +227,12 @@ class Writer:
             self._window.forget(conn)
 
     def _propose_queued(self, conn: Connection) -> None:
-        """A client may close its session and disconnect at once, so its queued writes are still
-        proposed. Nothing overtakes a write that must wait, or a change of who the client is."""
+        """Propose the queued writes of a closed connection.
+
+        A client may send its last writes and a close, and disconnect without waiting for replies.
+        To keep session order, this stops at a write that must wait, at a login, which would change
+        the identity of later writes, and at a request that ends the connection.
+        """
         waiting = tuple(conn.waiting)
         conn.waiting.clear()
         for xid, request, seq, acked, _ in waiting:
