@@ -1,8 +1,8 @@
-"""The simulated log writer: group commit with a delay, and what a crash leaves of it.
+"""The simulated log writer, with group commit, latency and crashes.
 
-A batch is one transaction: it is on disk as a whole or not at all. While it is being written
-nobody can tell; a process that dies then finds either state after its restart. The report of a
-finished write takes a moment to reach the loop, and dies with the process too.
+Each batch of writes is one atomic transaction. If the process dies during a transaction, the seed
+decides whether all or none of it is on disk after the restart. The completion callbacks run shortly
+after the transaction, so a process can also die with a durable write that it never learned of.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ OnDone = Callable[[BaseException | None], None]
 
 @dataclass(slots=True)
 class DiskConditions:
-    """Speed of a disk: how long one transaction takes, and how long its report takes."""
+    """The latency of a log transaction, and the further delay until its callbacks run."""
 
     write_us_min: int = 200
     write_us_max: int = 4_000
@@ -42,10 +42,11 @@ class WritableLog(Protocol):
 
 
 class SimLogWriter:
-    """A node's ``LogWriter``: one life of one process.
+    """A node's ``LogWriter``. Each start of the process creates a new one.
 
-    ``stalled_until_us``: the disk answers nothing before that. ``lies``: it reports a transaction
-    before it is on disk, as a disk with a volatile cache does.
+    A transaction that begins before ``stalled_until_us`` cannot finish before that time. If
+    ``lies`` is set, a transaction is reported as complete before it is durable, as on a disk with a
+    volatile cache.
     """
 
     def __init__(
@@ -57,12 +58,12 @@ class SimLogWriter:
     ) -> None:
         self.conditions = conditions or DiskConditions()
         self.points: Callable[[str], None] = lambda _name: None
-        """Told "before-durable" and "after-durable" around each transaction: a harness may raise
-        Killed there."""
+        """Called with "before-durable" and "after-durable" around each transaction. A test may
+        raise ``Killed`` from it."""
         self.stalled_until_us = 0
         self.lies = False
         self.has_failed = False
-        """The node has been told that a transaction failed."""
+        """Whether a failed transaction has been reported to the node."""
         self._process = process
         self._log = log
         self._stream = stream
@@ -85,7 +86,7 @@ class SimLogWriter:
             self._report(self._writing, None)
 
     def _durable(self) -> None:
-        """The transaction is on disk; the loop does not know yet."""
+        """Commit the transaction in progress, schedule its callbacks and begin the next one."""
         self.points("before-durable")
         finished, self._writing = self._writing, []
         error: BaseException | None = None
@@ -109,10 +110,10 @@ class SimLogWriter:
         self._process.kernel.schedule(self.conditions.report_us, report, self._process)
 
     def close(self) -> None:
-        """Nothing to release: what is queued is written, or lost with the process."""
+        """Do nothing. Queued writes still complete unless the process dies."""
 
     def process_died(self) -> None:
-        """The transaction being written is there or not; what was queued is not."""
+        """Commit or discard the transaction in progress at random, and discard queued writes."""
         writing, self._writing, self._queue = self._writing, [], []
         if writing and self._stream.randrange(2):
             with suppress(StorageError):

@@ -1,8 +1,8 @@
-"""Virtual time: a heap of events and nothing that runs by itself.
+"""The simulator's virtual clock and event queue.
 
-An event is (time, number, target, action). Events of equal time run in the order in which they
-were scheduled. Time passes only between events: code under test takes none, except where a
-model (network, disk, a paused process) says so.
+Events run in order of time, and events with equal times run in the order in which they were
+scheduled. Time advances only between events, so the code under test takes no time. All delays come
+from timers and from the models of the network, the disks and paused processes.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from tests.sim.engine.trace import Trace
 US_PER_MS: Final = 1_000
 US_PER_S: Final = 1_000_000
 EVENTS_AT_ONE_TIME_MAX: Final = 20_000
-"""More than this without time passing is a loop that would never end."""
+"""This many events without the clock advancing are treated as an infinite loop."""
 
 
 class Killed(BaseException):
-    """Raised by a harness inside an event to end the event's process at exactly this point.
+    """Raised by a test inside an event to crash the event's process at exactly that point.
 
-    Not an ``Exception``: nothing in the product catches it. The kernel turns it into a crash.
+    It is not an ``Exception``, so that it passes through the product's handlers to the kernel.
     """
 
     def __init__(self, point: str, *, power: bool = False) -> None:
@@ -34,7 +34,7 @@ class Killed(BaseException):
 
 
 class Event:
-    """Something that will happen. ``action`` is None once cancelled or done."""
+    """A scheduled action. ``action`` is None once the event has run or been cancelled."""
 
     __slots__ = ("action", "epoch", "target")
 
@@ -44,12 +44,11 @@ class Event:
         self.epoch = epoch
 
     def cancel(self) -> None:
-        """Forget the action if it has not run."""
         self.action = None
 
 
 class Target(ABC):
-    """The state of a process that decides whether its events run, wait or are dropped."""
+    """The kernel's view of a process, which decides whether its events run, wait or are dropped."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -58,15 +57,15 @@ class Target(ABC):
         self.epoch = 0
         self.backlog: list[Event] = []
         self.observer: Callable[[], None] | None = None
-        """Called after each event of the process, including its last."""
+        """Called after each event of the process, including an event that kills it."""
 
     @abstractmethod
     def crash(self, *, power: bool = False) -> None:
-        """Kill the process or, with ``power``, its machine."""
+        """Kill the process. With ``power``, its machine loses power too."""
 
 
 class Kernel:
-    """The clock and the heap of one run. ``now_us`` never decreases."""
+    """The clock and the event queue of one simulation. ``now_us`` never decreases."""
 
     def __init__(self, seed: int, trace: Trace | None = None) -> None:
         self.now_us = 0
@@ -80,9 +79,9 @@ class Kernel:
     def schedule(
         self, delay_us: int, action: Callable[[], None], target: Target | None = None
     ) -> Event:
-        """Run ``action`` in ``delay_us`` (≥ 0), in ``target`` if one is named.
+        """Schedule ``action`` to run after ``delay_us``, in the process ``target`` if given.
 
-        An event dies with the target it was made for: a restarted process does not get it.
+        The event is dropped if the target dies first, even if it has restarted by then.
         """
         assert delay_us >= 0, delay_us
         event = Event(action, target, 0 if target is None else target.epoch)
@@ -91,17 +90,17 @@ class Kernel:
         return event
 
     def insert(self, time_us: int, event: Event) -> None:
-        """Put an event (back) on the heap."""
+        """Queue an existing event, such as one that was deferred while its process was paused."""
         assert time_us >= self.now_us
         self._number += 1
         heappush(self._heap, (time_us, self._number, event))
 
     def emit(self, actor: str, kind: str, text: str = "") -> None:
-        """One line for the trace, at this time."""
+        """Add a line to the trace, stamped with the current time."""
         self.trace.emit(self.now_us, actor, kind, text)
 
     def step(self) -> bool:
-        """Run the next event; False if there is none."""
+        """Run the next event. Return False if there is none."""
         if not self._heap:
             return False
         self._run(heappop(self._heap))
@@ -135,14 +134,14 @@ class Kernel:
                 target.observer()
 
     def run_until(self, time_us: int) -> None:
-        """Run every event up to and including ``time_us``, and let the clock reach it."""
+        """Run all events up to and including ``time_us``, then advance the clock to that time."""
         heap, run = self._heap, self._run
         while heap and heap[0][0] <= time_us:
             run(heappop(heap))
         self.now_us = max(self.now_us, time_us)
 
     def run_while(self, condition: Callable[[], bool], deadline_us: int) -> bool:
-        """Run until ``condition`` turns false; False if it still holds at the deadline."""
+        """Run events while ``condition`` holds. Return False if it still holds at the deadline."""
         heap, run = self._heap, self._run
         while condition():
             if not heap or heap[0][0] > deadline_us:

@@ -1,10 +1,13 @@
-"""The simulated network: reliable ordered streams between processes, as TCP gives them.
+"""The simulated network, which connects processes by reliable, ordered streams like TCP's.
 
-A stream carries *items* (bytes, or a batch of messages) and keeps their order. What can go wrong
-is what goes wrong with TCP: delay; a connection that breaks and loses a suffix of what was in
-flight on either side; a path that is cut (items wait for it, as if retransmitted, until it heals
-or the stream is given up); an end whose process dies (the other end hears EOF, unless the machine
-lost power or the path is cut: then it hears nothing until it gives up or the machine is back).
+A stream carries *items*, such as bytes or a peer's hello. It has the failure modes of TCP:
+
+- Items are delayed.
+- A reset may lose the last items in flight in either direction.
+- While a path is cut, items wait as if they were being retransmitted, until the path heals or the
+  stream times out.
+- When a process dies, the other end receives EOF. If the machine lost power or the path is cut, the
+  other end notices nothing until it times out or the machine is reachable again.
 """
 
 from __future__ import annotations
@@ -20,52 +23,52 @@ from tests.sim.engine.process import Process
 from tests.sim.engine.streams import spread
 
 GIVE_UP_US: Final = 5 * US_PER_S
-"""A stream whose path stays cut ends after this long (keep-alive time-outs of real sockets)."""
+"""The keep-alive timeout, after which a stream ends if its path is still cut."""
 DIAL_US: Final = 1 * US_PER_S
-"""A dial that nobody answers fails after this long."""
+"""The timeout of a connection attempt."""
 REFUSED_BY_CUT_US: Final = 200 * US_PER_MS
 PPM: Final = 1_000_000
 
 
 @dataclass(slots=True)
 class Conditions:
-    """Weather on every path: delays in microseconds, chances in millionths.
+    """The delays and fault probabilities of all paths, in microseconds and parts per million.
 
-    The last four are for what a transport sends (see ``peers``): a stream itself loses
-    nothing but its end.
+    The last four fields apply only to the message batches of ``peers.SimTransport``. A stream
+    itself never drops, duplicates or reorders an item in the middle.
     """
 
     delay_us_min: int = 200
     delay_us_max: int = 2_000
     break_ppm: int = 0
-    """Per item written: the stream is reset instead."""
+    """The probability that writing an item resets the stream instead."""
     drop_ppm: int = 0
-    """Per batch: lost, as if the queue had been full."""
+    """The probability that a batch is dropped, as if the send queue were full."""
     duplicate_ppm: int = 0
-    """Per batch: sent, and once more later."""
+    """The probability that a batch is sent a second time after a delay."""
     reorder_ppm: int = 0
-    """Per batch: sent later, perhaps on another stream to the same peer."""
+    """The probability that a batch is delayed, and perhaps sent on a newer stream to the peer."""
     late_us_max: int = 300_000
-    """How much later, at most."""
+    """The longest delay of a duplicated or reordered batch."""
 
 
 class StreamHandler(Protocol):
-    """What an end of a stream tells its owner."""
+    """The callbacks by which one end of a stream notifies its owner."""
 
     def on_item(self, item: Any) -> None:
-        """The next item the other end wrote."""
+        """Receive the next item that the other end wrote."""
         ...
 
     def on_end(self) -> None:
-        """Nothing more will come: EOF or reset. Not called for an end its owner closed."""
+        """Handle EOF or a reset. Not called if the owner has closed this end itself."""
         ...
 
 
 class End:
     """One end of a stream. Its owner sets ``handler`` before the first item can arrive.
 
-    Invariant: items arrive in the order written, each at most once, a prefix of what was written
-    if the stream broke, and none after ``on_end``.
+    Invariant: the items that arrive are a prefix of those written, and none arrives after
+    ``on_end``.
     """
 
     __slots__ = (
@@ -90,13 +93,13 @@ class End:
         self.handler: StreamHandler | None = None
         self.closed = False
         self.broken = False
-        """The stream was reset: what is written from now on is lost."""
+        """Whether the stream was reset. Later writes are lost."""
         self.receiving = True
         self.unread: deque[Any] = deque()
         self.waiting: deque[Any] = deque()
-        """Written while the path was cut; `_EOF` marks the end."""
+        """Items written while the path was cut, followed by ``_EOF`` if this end was closed."""
         self.last_us = 0
-        """When the item sent last arrives."""
+        """The arrival time of the last item sent. Later items must not arrive before it."""
 
     # --- the owner's side -----------------------------------------------------------------------
 
@@ -112,7 +115,7 @@ class End:
         self._submit(item)
 
     def close(self) -> None:
-        """End the stream from here: the other end reads what was written, then EOF."""
+        """Close this end. The other end receives the items already written, then EOF."""
         if self.closed:
             return
         self.retire()
@@ -120,11 +123,11 @@ class End:
             self._submit(_EOF)
 
     def pause_reading(self) -> None:
-        """Let what arrives wait."""
+        """Buffer arriving items instead of passing them to the handler."""
         self.receiving = False
 
     def resume_reading(self) -> None:
-        """Take what waits, then go on."""
+        """Deliver the buffered items and resume normal delivery."""
         self.receiving = True
         while self.unread and self.receiving and not self.closed:
             self._hand_over(self.unread.popleft())
@@ -141,7 +144,7 @@ class End:
         kernel.schedule(self.last_us - kernel.now_us, lambda: other._arrive(item), other.process)
 
     def path_healed(self) -> None:
-        """Send what waited for the path."""
+        """Send the items that were written while the path was cut."""
         waited, self.waiting = self.waiting, deque()
         if not self.broken:
             for item in waited:
@@ -150,7 +153,7 @@ class End:
     def _arrive(self, item: Any) -> None:
         if self.closed:
             if item is not _EOF and not self.other.closed:
-                # The machine answers for the process that is gone.
+                # The operating system answers data for a closed socket with a reset.
                 other, kernel = self.other, self.network.kernel
                 kernel.schedule(self.network.delay_us(), other.ended, other.process)
             return
@@ -170,7 +173,7 @@ class End:
         self.handler.on_item(item)
 
     def ended(self) -> None:
-        """The other side or the path is gone: tell the owner, once."""
+        """Close this end and notify its owner, unless it is already closed."""
         if self.closed:
             return
         self.retire()
@@ -178,7 +181,7 @@ class End:
             self.handler.on_end()
 
     def reset(self) -> None:
-        """Break the stream: each direction loses what is in flight, or delivers it first."""
+        """Break the stream. At random, each direction delivers or loses its items in flight."""
         for end in (self, self.other):
             end.broken = True
         for end in (self, self.other):
@@ -188,7 +191,7 @@ class End:
             kernel.schedule(delay_us, end.ended, end.process)
 
     def retire(self) -> None:
-        """Closed: the network forgets this end."""
+        """Mark this end as closed and remove it from the network, without notifying anyone."""
         self.closed = True
         self.network.forget(self)
 
@@ -200,7 +203,8 @@ class _Eof:
 _EOF: Final = _Eof()
 
 Accept = Callable[[End, Any], Any]
-"""A listener: gets its end and the dialler's greeting; its answer goes back, None refuses."""
+"""A listener's callback. It takes the new end and the dialler's greeting, and returns the answer
+for the dialler, or None to refuse the connection."""
 Dialled = Callable[[End | None, Any], None]
 """The outcome of a dial: the dialler's end and the listener's answer, or (None, None)."""
 
@@ -212,31 +216,30 @@ class _Dial:
         self._network = network
         self._process = process
         self._epoch = process.epoch
-        """Whoever asked lives no longer than this: a machine that was paused may answer later."""
+        """A paused listener may answer after the dialler has restarted. That answer is dropped."""
         self._done: Dialled | None = done
         self._near: End | None = None
 
     def settle(self, end: End | None, answer: Any) -> None:
-        """Report the outcome, once."""
+        """Report the first outcome to the dialler. A connection that succeeds later is closed."""
         if self._process.epoch != self._epoch:
             return
         done, self._done = self._done, None
         if end is not None and end.closed:
-            end, answer = None, None  # it broke before its owner knew of it
+            end, answer = None, None  # The stream broke before the dialler received it.
         if done is not None:
             done(end, answer)
         elif end is not None:
             end.close()
 
     def time_out(self) -> None:
-        """Nobody answered."""
         if self._done is not None:
             if self._near is not None:
                 self._near.close()
             self.settle(None, None)
 
     def knock(self, to: str, port: str, greeting: Any) -> None:
-        """The request to connect reaches the other machine."""
+        """Handle the arrival of the connection request at the listener's machine."""
         network, process = self._network, self._process
         if not process.alive or process.epoch != self._epoch:
             return
@@ -256,7 +259,7 @@ class _Dial:
         if far.closed:
             return
         kernel, delay_us = self._network.kernel, self._network.delay_us()
-        # Nothing the listener writes at once may overtake its answer.
+        # Items that the listener writes during ``accept`` must not arrive before its answer.
         far.last_us = kernel.now_us + delay_us
         answer = accept(far, greeting)
         if answer is None:
@@ -268,7 +271,7 @@ class _Dial:
 
 
 class Network:
-    """All streams and all paths between the processes of a run."""
+    """The streams and paths between all simulated processes. A path is one direction of a link."""
 
     def __init__(self, kernel: Kernel, conditions: Conditions | None = None) -> None:
         self.kernel = kernel
@@ -276,16 +279,17 @@ class Network:
         self.stream = kernel.streams.get("network")
         self._listeners: dict[tuple[str, str], tuple[Process, int, Accept]] = {}
         self._cuts: dict[tuple[str, str], int] = {}
-        """Directions that are cut, with the number of the cut (a later one is another)."""
+        """The paths that are cut, each with a serial number so that the timeout of an earlier cut
+        does not apply to a later one."""
         self._cut_number = 0
         self._clogs: dict[tuple[str, str], int] = {}
-        """Until when a direction holds back what is sent."""
+        """The time until which each congested path delays its items."""
         self._ends: dict[str, list[End]] = {}
         self._silent: dict[str, list[End]] = {}
-        """Far ends of streams whose machine lost power, by that machine."""
+        """For each machine that lost power, the remote ends of the streams that it had open."""
 
     def delay_us(self) -> int:
-        """How long the next item takes, one way."""
+        """Draw a one-way delay."""
         conditions = self.conditions
         return spread(self.stream, conditions.delay_us_min, conditions.delay_us_max)
 
@@ -296,17 +300,16 @@ class Network:
     # --- paths ----------------------------------------------------------------------------------
 
     def clog(self, frm: str, to: str, length_us: int) -> None:
-        """Hold back one direction for a while: what is sent arrives after it, in order."""
+        """Congest a path for ``length_us``. Items sent meanwhile arrive afterwards, in order."""
         self.kernel.emit(frm, "clog", to)
         until_us = self.kernel.now_us + length_us
         self._clogs[frm, to] = max(until_us, self._clogs.get((frm, to), 0))
 
     def is_cut(self, frm: str, to: str) -> bool:
-        """Nothing gets from ``frm`` to ``to`` at the moment."""
         return (frm, to) in self._cuts
 
     def cut(self, frm: str, to: str) -> None:
-        """Cut one direction. What is in flight still arrives; what is written now waits."""
+        """Cut one direction. Items in flight still arrive, and later ones wait until it heals."""
         if self.is_cut(frm, to):
             return
         self._cut_number += 1
@@ -320,7 +323,7 @@ class Network:
                 self.kernel.schedule(0, end.ended, end.process)
 
     def heal(self, frm: str, to: str) -> None:
-        """Open one direction; what waited is sent."""
+        """Restore one direction and send the items that were waiting for it."""
         if self._cuts.pop((frm, to), None) is None:
             return
         self.kernel.emit(frm, "heal", to)
@@ -329,7 +332,7 @@ class Network:
                 end.path_healed()
 
     def heal_all(self) -> None:
-        """Open every path; nothing sent from now on is held back."""
+        """Restore every cut path and end all congestion."""
         for frm, to in sorted(self._cuts):
             self.heal(frm, to)
         self._clogs.clear()
@@ -348,32 +351,31 @@ class Network:
     # --- streams --------------------------------------------------------------------------------
 
     def listen(self, process: Process, port: str, accept: Accept) -> None:
-        """Take streams dialled to (process, port), until the process dies."""
+        """Accept connections to ``port`` of ``process`` until the process dies."""
         self._listeners[process.name, port] = (process, process.epoch, accept)
         for end in self._silent.pop(process.name, ()):
             # The machine is back and answers the old stream's packets with a reset.
             self.kernel.schedule(self.delay_us(), end.ended, end.process)
 
     def unlisten(self, process: Process, port: str) -> None:
-        """Take no more."""
         self._listeners.pop((process.name, port), None)
 
     def listener(self, name: str, port: str) -> tuple[Process, Accept] | None:
-        """Who takes streams there now."""
+        """Return the live process that listens on this port and its callback, or None."""
         found = self._listeners.get((name, port))
         if found is None or not found[0].alive or found[0].epoch != found[1]:
             return None
         return found[0], found[2]
 
     def dial(self, process: Process, to: str, port: str, greeting: Any, done: Dialled) -> None:
-        """Connect. A refusal, a cut path and silence all end in ``done(None, None)``."""
+        """Connect to a listener. A refusal, a cut path and a timeout call ``done(None, None)``."""
         attempt = _Dial(self, process, done)
         delay_us = self.due_us(process.name, to) - self.kernel.now_us
         self.kernel.schedule(delay_us, lambda: attempt.knock(to, port, greeting))
         self.kernel.schedule(DIAL_US, attempt.time_out, process)
 
     def pair(self, one: Process, two: Process) -> tuple[End, End]:
-        """Two ends of a new stream."""
+        """Create a stream and return its ends, first that of ``one``."""
         near, far = End(self, one, two.name), End(self, two, one.name)
         near.other, far.other = far, near
         self._ends.setdefault(one.name, []).append(near)
@@ -381,13 +383,12 @@ class Network:
         return near, far
 
     def forget(self, end: End) -> None:
-        """An end was closed: nothing refers to it any more."""
         ends = self._ends[end.process.name]
         if end in ends:
             ends.remove(end)
 
     def process_died(self, process: Process, *, power: bool) -> None:
-        """The streams of a dead process end: with EOF if its machine lives, silently if not."""
+        """End the streams of a dead process: with EOF after a kill, silently after a power loss."""
         for end in list(self._ends.get(process.name, ())):
             if power:
                 end.retire()

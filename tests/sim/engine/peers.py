@@ -1,9 +1,9 @@
 """A node's ``Transport`` over the simulated network.
 
-As the real one (``coord.node.peers.transport``): a node sends on the streams it dialled and reads
-from those dialled to it; both sides introduce themselves with a hello, again whenever something in
-it changes; ``coord.node.peers.roster`` judges who may talk; batches travel in the real peer codec's
-bytes. Left out: duplicate identities and their probes, bounded queues, TLS.
+It behaves like ``coord.node.peers.transport``. A node sends messages on the streams that it dialled
+and receives them on those that it accepted. Both sides send a hello when they connect and whenever
+its content changes. The real roster decides which peers are admitted, and the real codec encodes
+the batches. Probes for duplicate identities, bounded queues and TLS are not simulated.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ REDIAL_US_MAX: Final = 200 * US_PER_MS
 
 
 def host_name(node_id: int) -> str:
-    """The process name of a node: its address in this world."""
+    """The name of a node's process, which is also its address on the simulated network."""
     return f"n{node_id}"
 
 
 class SimTransport:
-    """Carries one node's messages in one life of its process.
+    """Carries one node's messages. Each start of the process creates a new transport.
 
-    ``position``: last applied index. ``before_input``: called ahead of any handling of what
-    arrives.
+    ``position`` returns the node's applied index. ``before_input`` is called before any network
+    event is handled, so that the node can first notice that it was paused.
     """
 
     def __init__(self, network: Network, process: Process, own: Hello, roster: Roster) -> None:
@@ -56,15 +56,15 @@ class SimTransport:
     # --- coord.node.ports.Transport -------------------------------------------------------------
 
     def start(self, handler: PeerHandler) -> None:
-        """Dial, and report to ``handler``; a later call hands over to another handler, which
-        hears of every live link again."""
+        """Dial the peers and report events to ``handler``. A later call replaces the handler and
+        reports every open link to the new one."""
         self._handler = handler
         self._dial_targets()
         for link in list({**self._outgoing, **self._incoming}.values()):
             self._report_up(link)
 
     def set_members(self, membership: Membership) -> None:
-        """The membership in force: streams of strangers end, new members are dialled."""
+        """Adopt a membership: dial its new members and close the links that it no longer allows."""
         changed = membership != self._roster.membership
         self._roster.set_members(membership, self.position())
         self._dial_targets()
@@ -79,9 +79,10 @@ class SimTransport:
             self._review_links()
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
-        """One batch, one item; False if there is no member's stream or the batch was dropped.
+        """Send one batch. Return False if there is no link to that member or the batch is dropped.
 
-        TCP would keep order and count; Raft must not depend on that, so weather may not.
+        Batches are also duplicated and reordered at random. TCP does neither, but Raft must not
+        depend on that.
         """
         link = self._outgoing.get(int(to))
         if link is None or link.standing is not Standing.MEMBER:
@@ -101,7 +102,7 @@ class SimTransport:
         return chance_ppm > 0 and self._network.stream.randrange(PPM) < chance_ppm
 
     def _send_later(self, to: Hello, batch: bytes) -> None:
-        """On whatever stream leads to the same peer by then."""
+        """Send ``batch`` after a random delay, if a stream to that incarnation is open then."""
 
         def send() -> None:
             link = self._outgoing.get(int(to.node_id))
@@ -112,7 +113,7 @@ class SimTransport:
         self._network.kernel.schedule(delay_us, send, self._process)
 
     def close(self) -> None:
-        """End all streams; dial no more."""
+        """Close all streams, and stop listening and dialling."""
         self._closed = True
         self._network.unlisten(self._process, PORT)
         for link in (*self._outgoing.values(), *self._incoming.values()):
@@ -121,18 +122,18 @@ class SimTransport:
         self._incoming.clear()
 
     def settled(self) -> None:
-        """This node is a member for good: what it shows may be believed."""
+        """Announce that a committed membership lists this node, so that it is no longer empty."""
         self.introduce(replace(self._own, empty=False))
 
     def introduce(self, own: Hello) -> None:
-        """This node has something new to say of itself (it has a cluster now)."""
+        """Replace this node's hello and announce it, for example after joining a cluster."""
         self._own = own
         self._review_links()
         self._announce()
 
     @property
     def own(self) -> Hello:
-        """How this node introduces itself at the moment."""
+        """This node's current hello."""
         return self._roster.introduction(self._own, self.position())
 
     # --- dialling -------------------------------------------------------------------------------
@@ -195,7 +196,7 @@ class SimTransport:
         if old is not None:
             old.end.close()
         self._incoming[int(hello.node_id)] = link
-        # What this node does on hearing of the link must not overtake its answer on it.
+        # Defer the report, so that nothing the node sends in response precedes its hello.
         self._process.call_soon(lambda: self._report_up(link))
         return replace(self.own, to=hello.node_id)
 
@@ -232,10 +233,10 @@ class SimTransport:
             self._redial(peer)
         return True
 
-    # --- what streams report --------------------------------------------------------------------
+    # --- stream callbacks -------------------------------------------------------------------------
 
     def arrived(self, link: PeerStream, item: Hello | bytes) -> None:
-        """A batch, or news of the peer."""
+        """Handle a batch of messages or an updated hello."""
         self.before_input()
         if isinstance(item, Hello):
             link.hello = item
@@ -253,7 +254,8 @@ class SimTransport:
             self._handler.on_messages(link.hello.node_id, link.hello.incarnation, messages)
 
     def ended(self, link: PeerStream) -> None:
-        """A stream is gone; if its process has no other, so is the peer."""
+        """Handle the end of a stream. The link is lost unless the stream in the other direction is
+        still open to the same peer process."""
         self.before_input()
         peer = link.hello.node_id
         if not self._forget(link) or self._handler is None:
@@ -267,7 +269,7 @@ class SimTransport:
 
 
 class PeerStream:
-    """One stream to or from a peer that has introduced itself."""
+    """A stream to or from a peer, with the peer's latest hello."""
 
     def __init__(self, transport: SimTransport, end: End, hello: Hello, *, dialled: bool) -> None:
         self.end = end
@@ -278,16 +280,14 @@ class PeerStream:
         end.handler = self
 
     def on_item(self, item: Hello | bytes) -> None:
-        """See StreamHandler."""
         self._transport.arrived(self, item)
 
     def on_end(self) -> None:
-        """See StreamHandler."""
         self._transport.ended(self)
 
 
 def _decode(frame: bytes) -> list[Any]:
-    """Fresh objects: nothing is shared between nodes."""
+    """Decode a batch into new objects, so that nodes never share a message."""
     if HEADER.unpack_from(frame)[0] == len(frame) - HEADER.size:
         return _messages(memoryview(frame)[HEADER.size :])
     bodies = FrameSplitter(PEER_FRAME_BYTES_MAX).feed(frame)

@@ -1,7 +1,7 @@
-"""A process of the simulated world: it starts, stops, hangs and dies; its clock may drift.
+"""A simulated process, which can start, pause and crash, and its clock, which can drift.
 
-The same object outlives its deaths: ``epoch`` counts them, and whatever was scheduled for an
-earlier life never runs.
+One ``Process`` object is reused across restarts. Each start increments ``epoch``, and events that
+were scheduled in an earlier epoch never run.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ PPM: Final = 1_000_000
 
 
 class ProcessClock:
-    """The two clocks of one machine (see ``coord.node.ports.Clock``).
+    """The monotonic and wall clocks of one machine. Implements ``coord.node.ports.Clock``.
 
-    ``rate_ppm``: how much faster than true time it runs. The wall clock can also be stepped.
+    Both run faster than true time by ``rate_ppm`` parts per million. Changing ``wall_offset_ms``
+    steps the wall clock.
     """
 
     def __init__(self, kernel: Kernel, *, rate_ppm: int = 0, boot_ms: int = 0) -> None:
@@ -30,17 +31,16 @@ class ProcessClock:
         self._since_us = 0
         self._elapsed_by_then_us = 0
         self._read_us = -1
-        """When it was read last, and what it said: most events read it several times."""
+        """The true time at which ``_read_ms`` was cached. Most events read the clock repeatedly."""
         self._read_ms = 0
 
     @property
     def rate_ppm(self) -> int:
-        """How much faster than true time it runs at present."""
         return self._rate_ppm
 
     @rate_ppm.setter
     def rate_ppm(self, rate_ppm: int) -> None:
-        """Another rate from now on; the clock does not step."""
+        """Change the rate without changing the current reading."""
         assert rate_ppm > -PPM, "it stands still or runs backwards"
         self._elapsed_by_then_us, self._since_us = self._elapsed_us(), self._kernel.now_us
         self._rate_ppm = rate_ppm
@@ -51,7 +51,7 @@ class ProcessClock:
         return self._elapsed_by_then_us + true_us * (PPM + self._rate_ppm) // PPM
 
     def monotonic_ms(self) -> int:
-        """Boot-time milliseconds; runs on while the process is down or paused."""
+        """Milliseconds since boot, including the time that the process was down or paused."""
         now_us = self._kernel.now_us
         if now_us != self._read_us:
             self._read_us = now_us
@@ -59,16 +59,16 @@ class ProcessClock:
         return self._read_ms
 
     def wall_ms(self) -> int:
-        """Unix milliseconds, wrong by whatever the run has made it wrong."""
+        """Unix time in milliseconds, including any injected drift and steps."""
         return WALL_START_MS + self.wall_offset_ms + self._elapsed_us() // US_PER_MS
 
     def true_delay_us(self, delay_ms: int) -> int:
-        """True microseconds until this clock has advanced by ``delay_ms``."""
+        """The true time, in microseconds, that this clock needs to advance by ``delay_ms``."""
         return delay_ms * US_PER_MS * PPM // (PPM + self._rate_ppm)
 
 
 class Process(Target):
-    """One process, also its event loop (see ``coord.node.ports.Loop``).
+    """A process and its event loop. Implements ``coord.node.ports.Loop``.
 
     Invariant: a process that is not alive is not paused and has no backlog.
     """
@@ -78,17 +78,16 @@ class Process(Target):
         self.kernel = kernel
         self.clock = clock or ProcessClock(kernel)
         self.on_death: list[Callable[[bool], None]] = []
-        """Called with ``power`` at each death, in order; survive it."""
+        """Called in order with ``power`` on every crash. The list is kept across restarts."""
 
     def start(self) -> None:
-        """Begin a new life."""
         assert not self.alive
         self.epoch += 1
         self.alive = True
         self.kernel.emit(self.name, "start")
 
     def crash(self, *, power: bool = False) -> None:
-        """End at once: kill -9, or with ``power`` the whole machine."""
+        """Stop the process as SIGKILL does. With ``power``, its machine loses power too."""
         if not self.alive:
             return
         self.alive = self.paused = False
@@ -98,13 +97,13 @@ class Process(Target):
             told(power)
 
     def pause(self) -> None:
-        """SIGSTOP: events wait, the clock runs on."""
+        """Defer the process's events, as SIGSTOP does. Its clock keeps running."""
         if self.alive and not self.paused:
             self.paused = True
             self.kernel.emit(self.name, "pause")
 
     def resume(self) -> None:
-        """SIGCONT: everything that waited runs now, in its old order."""
+        """Queue the deferred events to run now in their original order, as after SIGCONT."""
         if not self.paused:
             return
         self.paused = False
@@ -116,11 +115,11 @@ class Process(Target):
     # --- event loop -----------------------------------------------------------------------------
 
     def call_soon(self, call: Callable[[], None]) -> None:
-        """Run after what is ready now."""
+        """Run ``call`` after the events that are already due."""
         assert self.alive, f"{self.name} is dead"
         self.kernel.schedule(0, call, self)
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> Event:
-        """Run once this process's clock has advanced by ``delay_ms``."""
+        """Run ``call`` once this process's clock has advanced by ``delay_ms``."""
         assert self.alive, f"{self.name} is dead"
         return self.kernel.schedule(self.clock.true_delay_us(delay_ms), call, self)

@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from coord.raft.types import HardState, Membership
 
 Key = tuple[NodeId, Incarnation]
-"""Node id and incarnation: one data directory."""
+"""A node id and an incarnation, which together identify a data directory."""
 
 
 # One node -----------------------------------------------------------------------------------
 
 
 def check_node(raft: Raft) -> None:
-    """What must hold on a node between any two calls, whatever the others do."""
+    """Check the invariants that hold on a single node between any two calls."""
     log = raft.log
     first, commit, last = log.first, log.commit, log.last
     if not first - 1 <= log.applied <= log.cursor <= commit <= last:
@@ -45,7 +45,7 @@ def check_node(raft: Raft) -> None:
         raise InvariantViolation(
             "durable-within-log", f"durable {log.stable}, handed {log.handed}, last {last}"
         )
-    # During an installation the storage already holds another log than the one being replaced.
+    # While a snapshot is being installed, the storage already holds the new log.
     known = log.last_term if raft.installing else log.term(last)
     if log.last_term > raft.term or known != log.last_term:
         raise InvariantViolation(
@@ -96,8 +96,11 @@ def _numbers(raft: Raft) -> tuple[int, int, int, int, int, int, int, int, int, i
 
 
 class _Picture:
-    """Everything that the checks after a call look at: as long as it is the same, so is what they
-    say. Most calls are ticks and heartbeats, which change nothing of it."""
+    """A copy of the state that ``ClusterChecker.after`` examines.
+
+    The checks are skipped while this state is unchanged. That saves most of their cost, because
+    most calls are ticks and heartbeats.
+    """
 
     __slots__ = ("electorate", "installing", "numbers", "progress", "role")
 
@@ -111,7 +114,7 @@ class _Picture:
         ]
 
     def shows(self, raft: Raft) -> bool:
-        """Nothing has changed."""
+        """Whether ``raft`` still has the recorded state."""
         return (
             raft.role is self.role
             and raft.electorate is self.electorate
@@ -134,14 +137,14 @@ class _Picture:
 
 
 class _View:
-    """What was last seen of a running node, to notice anything that went backwards."""
+    """The last observed state of a running node, for checks that compare it with the next state."""
 
     def __init__(self, node: RaftNode) -> None:
         self.picture: _Picture | None = None
         self.term = node.term
         self.commit = node.commit
         self.leads = Term(0)
-        """Term it leads, 0 if it does not."""
+        """The term in which the node is leader, or 0 if it is not."""
         self.last = node.last_index
         self.last_term = Term(0)
         self.handed = node.last_index
@@ -152,46 +155,43 @@ class _View:
         self.matches: dict[Key, Index] = {}
         self.ticks = 0
         self.moved = 0
-        """Tick at which a leader's commit and disk last moved, or it had no work."""
+        """The last tick at which the leader had no pending entries, or at which the lower of its
+        commit and durable indexes advanced."""
         self.mark = Index(0)
         self.handover = 0
-        """Ticks for which a leader has refused proposals."""
+        """The number of consecutive ticks that the leader has spent in a leadership transfer."""
         self.heard: dict[NodeId, int] = {}
-        """Leader: tick at which each member was last heard from."""
+        """On a leader, the tick of its last contact with each member."""
 
 
 class DurableLog(Protocol):
-    """What a data directory holds, as the checker looks at it."""
+    """The durable Raft state in a data directory."""
 
     @property
-    def hard_state(self) -> HardState:
-        """Durable term and vote."""
-        ...
+    def hard_state(self) -> HardState: ...
 
     @property
     def membership(self) -> Membership:
-        """Newest durable configuration."""
+        """The newest durable configuration."""
         ...
 
     def first_index(self) -> Index:
-        """Of the oldest entry that is kept."""
+        """The index of the oldest entry that has not been compacted."""
         ...
 
-    def last_index(self) -> Index:
-        """Of the newest entry."""
-        ...
+    def last_index(self) -> Index: ...
 
     def term(self, index: Index) -> Term | None:
-        """Of the entry at ``index``; None if it is not there."""
+        """The term of the entry at ``index``, or None if the log does not have it."""
         ...
 
 
 class ClusterChecker:
-    """Watches every node of a cluster through its whole life, restarts included."""
+    """Checks the invariants that span several nodes, or several states of one, across restarts."""
 
     def __init__(self, durable: Callable[[Key], DurableLog | None]) -> None:
         self._durable = durable
-        """What a data directory holds durably right now; None if it was wiped."""
+        """Returns the current durable state of a data directory, or None if it was wiped."""
         self._nodes: dict[Key, RaftNode] = {}
         self._views: dict[Key, _View] = {}
         self._leaders: dict[Term, Key] = {}
@@ -206,7 +206,7 @@ class ClusterChecker:
     # Life cycle ----------------------------------------------------------------------------
 
     def started(self, key: Key, node: RaftNode) -> None:
-        """A node starts, or restarts on what its directory holds."""
+        """Register a started node, and check that it has loaded its durable state."""
         storage = self._durable(key)
         assert storage is not None
         state = storage.hard_state
@@ -225,13 +225,16 @@ class ClusterChecker:
         self.after(key)
 
     def stopped(self, key: Key) -> None:
-        """A node crashed."""
+        """Unregister a node that has crashed."""
         del self._nodes[key]
 
     # Events --------------------------------------------------------------------------------
 
     def ticked(self, key: Key) -> None:
-        """A tick has been handed in and ``after`` called."""
+        """Check that a leader does not stay stuck, isolated, removed or in a transfer.
+
+        Call this after each tick, following ``after``.
+        """
         view, raft = self._views[key], self._nodes[key]._raft
         view.ticks += 1
         if not raft.is_leader:
@@ -272,16 +275,16 @@ class ClusterChecker:
             require(enough, "isolated-leader-leaves", f"{key} leads alone for {limit} ticks")
 
     def delivered(self, key: Key, message: m.Message) -> None:
-        """A message is about to be handed in."""
+        """Record a message of the node's current term as contact. Call this before ``step``."""
         if message.term == self._nodes[key].term:
             self.heard(key, message.frm)
 
     def heard(self, key: Key, peer: NodeId) -> None:
-        """Something has arrived from a member, which is in touch then."""
+        """Record contact with ``peer``, which counts towards the leader's quorum check."""
         self._views[key].heard[peer] = self._views[key].ticks
 
     def after(self, key: Key) -> None:
-        """Any call into a node has returned."""
+        """Check the node's state. Call this whenever a call into the node has returned."""
         raft, view = self._nodes[key]._raft, self._views[key]
         if view.picture is not None and view.picture.shows(raft):
             return
@@ -383,7 +386,7 @@ class ClusterChecker:
     def _check_change(self, key: Key, view: _View, raft: Raft) -> None:
         if raft.electorate.index == view.electorate_index or view.membership is None:
             return
-        view.heard = {}  # others decide now
+        view.heard = {}  # The quorum may have changed, so the contact timers restart.
         commit = raft.log.commit
         require(
             view.electorate_index <= commit,
@@ -419,7 +422,9 @@ class ClusterChecker:
 
     def _check_commit(self, key: Key, view: _View, raft: Raft) -> None:
         log, commit = raft.log, raft.log.commit
-        if raft.is_leader or commit > self.committed_to:  # by counting: nobody can have told it
+        # A leader advances its commit index by counting replicas, and so must the first node to
+        # know of a commit. That is safe only for an entry of its own term (Raft §5.4.2).
+        if raft.is_leader or commit > self.committed_to:
             require(
                 log.term(commit) == raft.term,
                 "commit-of-own-term",
@@ -430,7 +435,7 @@ class ClusterChecker:
             index = Index(number)
             term = log.term(index)
             if term is None:
-                continue  # below an installed snapshot
+                continue  # An installed snapshot covers this index.
             known = self.committed.setdefault(index, term)
             require(
                 known == term,
@@ -456,7 +461,7 @@ class ClusterChecker:
     # Output --------------------------------------------------------------------------------
 
     def handed(self, key: Key, ready: Ready) -> None:
-        """A Ready was taken."""
+        """Check the entries that a ``Ready`` hands out to be stored and applied."""
         raft, view = self._nodes[key]._raft, self._views[key]
         if ready.entries:
             first = ready.entries[0].first
@@ -502,7 +507,7 @@ class ClusterChecker:
         view.applied = batch.last
 
     def installed(self, key: Key, index: Index) -> None:
-        """A snapshot replaced the state machine; call before ``after``."""
+        """Record that a snapshot has replaced the state machine. Call this before ``after``."""
         view = self._views[key]
         require(
             index > view.applied,
@@ -512,7 +517,7 @@ class ClusterChecker:
         view.applied = view.handed = index
 
     def sent(self, key: Key, message: m.Message) -> None:
-        """A message leaves the node: what it says must be durable there."""
+        """Check that the term, vote or entries that an outgoing message asserts are durable."""
         kind = type(message)
         if kind is m.PreVoteRequest or kind is m.PreVoteResponse:
             return
@@ -524,7 +529,7 @@ class ClusterChecker:
                 "term-durable", f"{key} says term {message.term}, durable is {state.term}"
             )
         if kind is m.Heartbeat or kind is m.HeartbeatResponse:
-            return  # most messages: nothing else that they say need be durable
+            return  # These are most messages, and only their term must be durable.
         candidate = message.frm if isinstance(message, m.VoteRequest) else message.to
         if isinstance(message, m.VoteRequest) or (
             isinstance(message, m.VoteResponse) and message.granted
@@ -540,7 +545,7 @@ class ClusterChecker:
 
     def _check_acknowledged(self, key: Key, storage: DurableLog, message: m.AppendAccepted) -> None:
         if storage.hard_state.term > message.term:
-            return  # entries of an older term may be gone again, its leader is deposed
+            return  # A newer leader may have truncated the acknowledged entries since.
         match = message.match
         require(
             storage.last_index() >= match,
@@ -562,11 +567,11 @@ class ClusterChecker:
     # Reads ---------------------------------------------------------------------------------
 
     def read_started(self, read_id: int) -> None:
-        """A client asks now: it must see everything committed until now."""
+        """Record the start of a read, which must see every entry that is committed by now."""
         self._reads[read_id] = self.committed_to
 
     def read_served(self, key: Key, read_id: int, index: Index) -> None:
-        """The core allows the read at ``index``."""
+        """Check that a read is answered once, at an index no lower than the commit at its start."""
         floor = self._reads.pop(read_id, None)
         require(floor is not None, "read-answered-once", f"{key}: read {read_id}")
         require(
@@ -576,7 +581,7 @@ class ClusterChecker:
         )
 
     def read_dropped(self, key: Key, read_id: int) -> None:
-        """The core gives the read up."""
+        """Record that the node has abandoned a read, which must still be pending."""
         require(read_id in self._reads, "read-answered-once", f"{key}: read {read_id}")
         del self._reads[read_id]
 

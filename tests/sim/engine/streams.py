@@ -1,7 +1,7 @@
-"""Randomness by name: one seed, one independent stream for each concern.
+"""Independent, named random number generators derived from one seed.
 
-Adding a draw to one stream (a new fault, say) leaves every other stream as it was, so that the
-rest of a run stays comparable.
+An extra draw from one stream, for example for a new fault, does not change the numbers that the
+other streams produce. The rest of the simulation thus stays comparable.
 """
 
 from __future__ import annotations
@@ -11,14 +11,15 @@ import random
 
 
 class Streams:
-    """All randomness of a run. Equal seeds give equal streams on every machine and Python."""
+    """The source of all randomness in a simulation. The seed gives the same streams on every
+    machine and Python version."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self._made: dict[str, random.Random] = {}
 
     def get(self, name: str) -> random.Random:
-        """The stream called ``name``; the same object for the same name."""
+        """Return the stream called ``name``, creating it on first use."""
         stream = self._made.get(name)
         if stream is None:
             # Not hash(): it differs between processes unless PYTHONHASHSEED is pinned.
@@ -28,7 +29,7 @@ class Streams:
 
 
 def spread(stream: random.Random, low: int, high: int) -> int:
-    """A duration in [low, high], mostly near ``low``: real delays have a long thin tail."""
+    """Draw a duration in [low, high]. Most are near ``low``, with a long tail like real delays."""
     if high <= low:
         return low
     draw = stream.random()

@@ -1,8 +1,8 @@
-"""What happened in a run, as lines and as one hash.
+"""The event trace of a simulation, and a hash of it for comparing runs.
 
-Two runs are the same run if and only if their hashes are equal. A line is
-``time_us actor kind text``; what it says must be a function of the seed alone: no addresses, no
-default ``repr``, no order of a set.
+Two runs count as identical if their hashes are equal. Each line has the form ``time_us actor kind
+text`` and must depend on the seed alone, so it must not contain a memory address, a default
+``repr`` or the iteration order of a set.
 """
 
 from __future__ import annotations
@@ -11,23 +11,23 @@ import hashlib
 from collections.abc import Callable
 
 TAIL_LINES = 400
-"""Lines kept for a failure report when nothing else consumes the trace."""
+"""The number of recent lines that are kept for a failure report."""
 
 
 class Trace:
-    """Collects lines. ``sink`` (if any) gets each as it comes; the last ones are always kept."""
+    """Hashes trace lines, keeps the most recent ones, and passes each to ``sink`` if given."""
 
     def __init__(self, sink: Callable[[str], None] | None = None) -> None:
         self.lines = 0
         self._fresh: list[str] = []
-        """Not hashed yet: that is cheaper for many at once."""
+        """Lines that are not hashed yet. Hashing them in batches is cheaper."""
         self._before: list[str] = []
-        """Those hashed last."""
+        """The batch that was hashed last, kept for ``tail``."""
         self._hash = hashlib.blake2b(digest_size=16)
         self._sink = sink
 
     def emit(self, time_us: int, actor: str, kind: str, text: str = "") -> None:
-        """Add one line. Nothing is aligned before somebody looks: this runs for every event."""
+        """Add a line. This runs for every event, so columns are aligned only for display."""
         line = f"{time_us} {actor} {kind} {text}\n"
         self.lines += 1
         self._fresh.append(line)
@@ -42,16 +42,15 @@ class Trace:
 
     @property
     def tail(self) -> list[str]:
-        """The last lines."""
         return [_aligned(line) for line in (self._before + self._fresh)[-TAIL_LINES:]]
 
     @property
     def is_watched(self) -> bool:
-        """Somebody reads along: notes are worth making."""
+        """Whether there is a sink. Without one, callers need not format notes."""
         return self._sink is not None
 
     def note(self, time_us: int, actor: str, text: str) -> None:
-        """A remark for whoever reads along; not part of the hash."""
+        """Send a line to the sink only. It does not affect the hash."""
         if self._sink is not None:
             self._sink(_aligned(f"{time_us} {actor} . {text}"))
 
