@@ -1,15 +1,17 @@
-"""Judges of a run. Each takes a history and returns what is wrong with it, as sentences.
+"""Checkers of a simulation's history. Each returns the violations that it finds, as strings.
 
-- ``revision_order``: the order the service claims is a legal one (replay against the independent
-  model, then a sweep over real time). Passing it proves linearizability.
-- ``exactly_once``: counters and sequential nodes add up.
-- ``sessions``: nobody expired early, nobody told so falsely, ephemerals live as their sessions.
-- ``registers``: jepsen-lite's search for a legal order that does not believe the claimed one.
-- ``counts``: a node that counts its tree counts right.
+- ``revision_order``: the order given by revisions matches an independent model and real time, which
+  proves linearizability.
+- ``exactly_once``: no write is lost or applied twice.
+- ``sessions``: sessions expire neither early nor late, and their ephemeral znodes end with them.
+- ``registers``: a search finds a linearization without using revisions.
+- ``watches``: watchers receive every change once, in order and before any reply that shows it.
+- ``fencing``: a lock has one holder at a time, and its tokens increase.
+- ``counts``: servers report the right number of znodes.
 - ``accounts``: changes of users, roles and tokens happen once, and logins follow them.
 
-A sentence begins with ``checker/rule: ``, both names stable: what is broken on purpose counts as
-found by the name of a rule, never by an exception.
+Each violation begins with ``checker/rule: ``. These names must stay stable, because a planted bug
+counts as detected only if a named rule fails. An arbitrary exception does not count.
 """
 
 from __future__ import annotations
@@ -45,9 +47,10 @@ CHECKERS: Final[tuple[tuple[str, Checker], ...]] = (
 
 
 def judge(history: History) -> list[str]:
-    """What all checkers find wrong with a history.
+    """Run all checkers and return their violations.
 
-    A log that is none is all there is to say: nothing can be replayed.
+    A malformed log cannot be replayed. In that case only its defects and the violations that
+    clients recorded themselves are returned.
     """
     broken = revision_order.check_log(history.log)
     if broken:

@@ -1,9 +1,14 @@
-"""Changes of users, roles and tokens are linearizable, and logins follow them.
+"""Checks that changes of users, roles and tokens are linearizable, and that logins follow them.
 
-The rules are ``unasked`` (each applied change is one request, carried out exactly), ``lost`` (each
-acknowledged change was applied while it was outstanding), ``answer`` (a refusal or a listing was
-right at some moment while it was outstanding), ``login``, and ``identity`` (a write is logged with
-what its client has proven). The witness checks what roles allow, for every read and write.
+Requests and logins are compared with the versions of the accounts in the replayed log. The rules:
+
+- ``unasked``: each applied change carries out exactly one request.
+- ``lost``: each acknowledged change was applied between its request and its reply.
+- ``answer``: a refusal or listing was correct at some time between its request and its reply.
+- ``login``: a login is accepted with a valid credential and refused with an invalid one.
+- ``identity``: a write is logged with the identities that its client has proven.
+
+``revision_order`` checks every read and write against the permissions of the roles.
 """
 
 from __future__ import annotations
@@ -28,7 +33,6 @@ _LISTED: Final = {
 
 
 def check(history: History) -> list[str]:
-    """Everything wrong with the accounts and the logins."""
     replay = replay_of(history)
     return [
         *_check_changes(history, replay),
@@ -39,8 +43,12 @@ def check(history: History) -> list[str]:
 
 
 def _check_changes(history: History, replay: Replay) -> Iterator[str]:
-    """Different requests can have the same effect, so this is a bipartite matching. If one matching
-    covers the entries and another the acknowledged requests, a third covers both."""
+    """Match the account changes in the log with the requests that could have caused them.
+
+    Different requests can have the same effect, so this is a bipartite matching problem. The two
+    sides are checked separately: if one matching covers all entries and another covers all
+    acknowledged requests, then some matching covers both (the Mendelsohn-Dulmage theorem).
+    """
     requests = {
         number: request
         for number, request in enumerate(history.account_requests)
@@ -69,7 +77,7 @@ def _check_changes(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _unmatched(choices: Mapping[int, list[int]]) -> list[int]:
-    """The keys that are left over when each takes one of its choices for itself."""
+    """Find a maximum matching of keys to their choices, and return the keys that it leaves out."""
     taken: dict[int, int] = {}
 
     def assign(key: int, tried: set[int]) -> bool:
@@ -111,7 +119,11 @@ def _between(replay: Replay, first: int, last: int) -> list[Accounts]:
 
 
 def _check_logins(history: History, replay: Replay) -> Iterator[str]:
-    """A server without a leader judges by its own state, which includes the session's attach."""
+    """Check each login against the accounts that its server may have had.
+
+    A server without a leader uses its local state, which may be stale but includes the entry that
+    attached the session. A refusal is thus wrong only if the credential was valid ever since then.
+    """
     for login in history.logins:
         if login.code == OK and replay.proven_by(login) is None:
             yield f"accounts/login: {login} was accepted with an invalid credential"
@@ -122,7 +134,7 @@ def _check_logins(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _check_identities(history: History, replay: Replay) -> Iterator[str]:
-    """A write that is sent again carries the login of one of the connections that it was on."""
+    """A resent write may be logged with the login of any connection on which it was sent."""
     for op in history.ops:
         answer = replay.answers.get(op.revision)
         has_identities = op.logins and op.is_write and op.kind != "close"

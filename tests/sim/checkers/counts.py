@@ -1,4 +1,4 @@
-"""How much the tree holds, as nodes tell their operators: the reference model counts, too."""
+"""Checks the znode counts that servers report against a replay of the log in the model."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.sim.model import Model
 
 
 def check(history: History) -> list[str]:
-    """Rule ``nodes``: so many nodes, and so many of them ephemeral, were there at that revision."""
+    """Rule ``nodes``: the reported numbers of znodes and ephemerals are right at their revision."""
     wanted = sorted(history.counts, key=lambda counted: counted.revision)
     problems: list[str] = []
     model = Model()

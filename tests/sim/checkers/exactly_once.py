@@ -1,4 +1,8 @@
-"""Counters and sequential nodes add up: no increment is lost and none happens twice."""
+"""Checks that no write is lost or applied twice.
+
+The final values of counters and the children of sequences are compared with the acknowledged
+writes. Resent writes must get their original reply, and queries about a write must match the log.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from tests.sim.replay import replay_of
 
 
 def check(history: History) -> list[str]:
-    """Whatever the final reads show: the value of a counter, the children of a sequence."""
+    """Check resent writes, outcome queries, and the final reads of counters and sequences."""
     problems = [
         *_check_repeats(history),
         *_check_forgotten(history),
@@ -29,7 +33,7 @@ def check(history: History) -> list[str]:
 
 
 def _check_repeats(history: History) -> Iterator[str]:
-    """A write sent again, elsewhere or later, has the first answer and no second effect."""
+    """A resent write must get its original reply, on any server and at any later time."""
     for again in history.repeats:
         op = again.op
         if again.code == RESULT_UNKNOWN:
@@ -53,14 +57,15 @@ def _same_body(op, again) -> bool:
 
 
 def _check_forgotten(history: History) -> Iterator[str]:
-    """What is not answered is not acknowledged, so the answer is there when it is sent again."""
+    """A client acknowledges only results that it has received, so the cluster must still have the
+    result of a write that the client is waiting for."""
     for op in history.ops:
         if op.seq and op.code == RESULT_UNKNOWN:
             yield f"exactly_once/forgotten: the answer to {op} was never acknowledged"
 
 
 def _check_fates(history: History) -> Iterator[str]:
-    """Who asks after a write is told its answer, or that it never happened, if it never does."""
+    """A server's claim that a write was or was not applied must agree with the complete log."""
     if not history.fates:
         return
     done = {
@@ -79,10 +84,11 @@ def _check_fates(history: History) -> Iterator[str]:
 
 
 def check_counter(history: History, path: str, final: int) -> list[str]:
-    """The final value lies between acknowledged and possible increments.
+    """Check that the final value counts all acknowledged increments, and at most the unknown ones
+    in addition.
 
-    Increments are sets of ``path`` to (value read) + 1 with the version read; so each success
-    adds exactly one.
+    An increment sets ``path`` to the value read plus one, conditional on the version read, so each
+    success adds exactly one.
     """
     sets = [op for op in history.ops if op.kind == "set" and op.args[0] == path]
     acknowledged = sum(op.outcome is Outcome.OK and op.code == 0 for op in sets)
@@ -115,7 +121,10 @@ def _check_distinct(path: str, sets: list[Op]) -> list[str]:
 
 
 def check_sequence(history: History, parent: str, names: list[str]) -> list[str]:
-    """Sequential children: one for each acknowledged create, unique, in real-time order."""
+    """Check that each acknowledged create made one unique child, numbered in real-time order.
+
+    Each create with an unknown outcome may account for one more child.
+    """
     creates = [
         op for op in history.ops if op.kind == "create" and op.args[0].rpartition("/")[0] == parent
     ]

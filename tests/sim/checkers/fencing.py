@@ -1,10 +1,14 @@
-"""Locks and leaderships: who holds, holds alone, and a token tells the grants apart.
+"""Checks mutual exclusion and fencing tokens of locks and elections.
 
-Rules, by name: ``grant`` (a token is the revision at which the log made the holder record, for
-its holder), ``order`` (who asked after another had been granted gets the greater token), ``alone``
-(nobody acts on a hold that the log has given away; clocks within their bounds only), ``guard`` (a
-guarded write never follows one with a greater token), ``sighting`` (who is seen to hold does),
-``orphan`` (when all have left, nobody stands in line and nobody holds).
+The holds that clients recorded are compared with the holder znodes in the replayed log. The rules:
+
+- ``grant``: a token is the revision that created a holder znode, and only one hold has it.
+- ``order``: a hold that was requested after another was granted has the greater token.
+- ``alone``: no client acts on a hold after its holder znode was deleted. This is checked only if
+  the clocks stayed within their bounds.
+- ``guard``: a guarded write is never accepted after one with a greater token.
+- ``sighting``: a holder that a client observed has the session, data and token of a real grant.
+- ``orphan``: no holder or contender znode remains after all clients have finished.
 """
 
 from __future__ import annotations
@@ -19,7 +23,6 @@ NEVER = 1 << 62
 
 
 def check(history: History) -> list[str]:
-    """Everything wrong with what was granted."""
     if not history.holdings and not history.sightings:
         return []
     grants = _grants(replay_of(history))
@@ -34,7 +37,7 @@ def check(history: History) -> list[str]:
 
 
 class _Grant:
-    """A holder record: made at an index, removed at another."""
+    """One holder znode. ``removed`` is the index of the entry that deleted it, or ``NEVER``."""
 
     def __init__(self, owner: int, data: bytes) -> None:
         self.owner = owner
@@ -43,7 +46,7 @@ class _Grant:
 
 
 def _grants(replay: Replay) -> dict[tuple[str, int], _Grant]:
-    """Every record named ``holder`` that the log ever made, by path and revision."""
+    """Every znode named ``holder`` that the log created, by path and creation revision."""
     made: dict[tuple[str, int], _Grant] = {}
     newest: dict[str, _Grant] = {}
     for index, change in replay.changes:
@@ -93,9 +96,9 @@ def _check_order(holdings: list[Holding]) -> Iterator[str]:
 
 
 def _check_alone(history: History, grants: dict[tuple[str, int], _Grant]) -> Iterator[str]:
-    """A hold may be acted on until the entry that removes its record is applied anywhere.
+    """A client may act on a hold only until some node applies the deletion of its holder znode.
 
-    From then on the next contender may act, and a node may have told it so.
+    From then on, that node may have told the next contender that it holds the lock.
     """
     if not history.clocks_within_bounds:
         return
@@ -111,7 +114,7 @@ def _check_alone(history: History, grants: dict[tuple[str, int], _Grant]) -> Ite
 
 
 def _check_guards(history: History) -> Iterator[str]:
-    """Guarded writes that were accepted, in the order of their revisions."""
+    """In revision order, the tokens of the accepted guarded writes on a path never decrease."""
     accepted = [
         (op, operation[1], operation[2])
         for op in history.ops
@@ -137,8 +140,8 @@ def _check_sightings(history: History, grants: dict[tuple[str, int], _Grant]) ->
 
 
 def _check_orphans(history: History) -> Iterator[str]:
-    """Recipes' nodes in the tree at the end of a run, when every program has given up its places
-    and holds, and the sessions of the dead have ended."""
+    """The final tree must have no holder or contender znodes, because by then every live client has
+    released them and the sessions of dead clients have ended."""
     parents = {holding.path.rpartition("/")[0] for holding in history.holdings}
     for path in history.final_tree or ():
         parent, _, name = path.rpartition("/")

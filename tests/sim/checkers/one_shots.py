@@ -1,11 +1,16 @@
-"""Watches without a stream, as ZooKeeper's clients have them, one connection at a time.
+"""Checks the guarantees of ZooKeeper-style watches, one connection at a time.
 
-Rules, by name: ``once`` (nothing fires that is not armed: a one-shot watch fires at most once),
-``filter`` (there was such a change at that revision), ``reliable`` (the first change after arming
-fires; standing watches miss none), ``unique`` (a standing watch hears a change once),
-``newer-state`` (it fires before any reply that could show the change), ``rearmed`` (watches set
-again on a new connection fire for what happened meanwhile, and only for that), ``removed`` (the
-service says whether a watch is there, and one that was taken back is not).
+The checker follows a connection's transcript, tracks which watches are armed, and compares their
+events with the replayed log. A *standing* watch is a persistent or recursive one. The rules:
+
+- ``once``: only an armed watch fires, so a one-shot watch fires at most once.
+- ``filter``: the log has the reported change at the reported revision.
+- ``reliable``: a one-shot watch fires for the first change after it was armed, and a standing watch
+  fires for every change.
+- ``unique``: a standing watch reports each change once.
+- ``newer-state``: an event arrives before any reply that could show its change.
+- ``rearmed``: watches restored on a new connection fire for exactly the changes that they missed.
+- ``removed``: ``checkWatches`` and ``removeWatches`` succeed exactly if the watch is armed.
 """
 
 from __future__ import annotations
@@ -23,13 +28,13 @@ from tests.sim.zk_watches import KINDS, STANDING, table_of
 PERSISTENT: Final = 1
 WANTED: Final = {"data": (CREATED, DELETED, DATA), "child": (CHILDREN, DELETED)}
 TABLE: Final = {"data": "data", "exist": "data", "child": "child"}
-"""Data and exist watches are one table."""
+"""Data and exist watches share a table, so a path has at most one watch of these two kinds."""
 MODES: Final = {name: mode for mode, name in STANDING.items()}
 NEVER: Final = 1 << 62
 
 
 class Timeline:
-    """What could fire when, by path; worked out once for a history."""
+    """The events that each kind of watch on a path should get, cached for one history."""
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
@@ -37,14 +42,14 @@ class Timeline:
         self._once: dict[tuple[str, str], Heard] = {}
 
     def standing(self, path: str, mode: int) -> Heard:
-        """What a standing watch hears."""
+        """The events for a standing watch on ``path``."""
         key = (path, mode)
         if key not in self._heard:
             self._heard[key] = self._replay.heard_by(path, mode)
         return self._heard[key]
 
     def once(self, path: str, table: str) -> Heard:
-        """What fires a one-shot watch of this table."""
+        """The events that would fire a one-shot watch on ``path`` in ``table``."""
         key = (path, table)
         if key not in self._once:
             whole = self.standing(path, PERSISTENT)
@@ -59,13 +64,13 @@ class Timeline:
         return self._once[key]
 
     def exists(self, path: str, revision: int) -> bool:
-        """Whether there was such a node."""
+        """Whether the znode existed at ``revision``."""
         last = self.once(path, "data").before(revision + 1)
         return path in ALWAYS if last is None else last[-1][0] != DELETED
 
 
 class _Standing:
-    """One standing watch. ``told``: everything up to this revision has been heard."""
+    """One standing watch. All its events up to revision ``_told`` are accounted for."""
 
     def __init__(self, name: str, heard: Heard, told: int) -> None:
         self._name = name
@@ -75,7 +80,7 @@ class _Standing:
         self._got: Counter[tuple[object, object]] = Counter()
 
     def fired(self, event: Fired) -> Iterator[str]:
-        """The event is this watch's: what is wrong with it."""
+        """Record an event of this watch, and report duplicates and missing earlier events."""
         if event.revision > self._revision:
             yield from self.passed(event.revision - 1)
             self._revision = event.revision
@@ -86,7 +91,7 @@ class _Standing:
             yield f"watches/unique: {self._name}: {event} more than once"
 
     def hears(self, event: Fired) -> bool:
-        """Whether the event is one of this watch's."""
+        """Whether this watch expects ``event``."""
         return event.revision > self._told and bool(
             self._wanted(event.revision)[event.kind, event.path]
         )
@@ -95,7 +100,7 @@ class _Standing:
         return Counter((event[0], event[1]) for event in self._heard.at.get(revision, ()))
 
     def passed(self, revision: int, rule: str = "reliable") -> Iterator[str]:
-        """Everything up to ``revision`` should have been heard."""
+        """Report under ``rule`` any event up to ``revision`` that has not arrived."""
         while (owed := self._heard.after(self._told)) <= revision:
             got = self._got if owed == self._revision else Counter[tuple[object, object]]()
             missing = self._wanted(owed) - got
@@ -106,7 +111,7 @@ class _Standing:
 
 
 class Watches:
-    """Walks through the transcript of one connection."""
+    """Checks the ZooKeeper-style watches in the transcript of one connection."""
 
     def __init__(self, transcript: Transcript, timeline: Timeline) -> None:
         self._client = transcript.client
@@ -114,13 +119,12 @@ class Watches:
         self._timeline = timeline
         self._asked: dict[int, Asked] = {}
         self._armed: dict[tuple[str, str], int] = {}
-        """(table, path) → the revision it was armed at."""
+        """The revision at which each one-shot watch was armed, by (table, path)."""
         self._standing: dict[tuple[str, int], _Standing] = {}
         self._meanwhile: list[Fired] = []
-        """Fired without a revision, since watches were set again."""
+        """Events without a revision. They are checked when the reply to ``set_watches`` arrives."""
 
     def problems(self) -> Iterator[str]:
-        """Everything wrong on this connection."""
         for item in self._items:
             if isinstance(item, Asked):
                 self._asked[item.xid] = item
@@ -153,7 +157,7 @@ class Watches:
         table, path = key
         first = self._timeline.once(path, table).after(since)
         if event.revision <= since:
-            return  # a standing watch's, of before this one was armed
+            return  # The event predates this watch, so it belongs to a standing watch.
         del self._armed[key]
         if first < event.revision:
             name = f"{self._client}'s {table} watch on {path}"
@@ -183,7 +187,7 @@ class Watches:
                 self._arm(armed, asked.path, reply.revision)
 
     def _on_question(self, asked: Asked, reply: Replied) -> Iterator[str]:
-        """Said to be there if it is; gone from here on if that was asked for."""
+        """The request must succeed exactly if such a watch is armed. A removal disarms it."""
         tables = KINDS[asked.mode]
         once = {(TABLE[name], asked.path) for name in tables if name in TABLE} & self._armed.keys()
         modes = {(asked.path, MODES[name]) for name in tables if name in MODES}
@@ -207,7 +211,7 @@ class Watches:
             heard = self._timeline.standing(path, mode)
             self._standing[path, mode] = _Standing(name, heard, revision)
 
-    # --- set again ------------------------------------------------------------------------------
+    # --- watches restored after reconnecting ------------------------------------------------------
 
     def _set_again(self, asked: Asked, reply: Replied) -> Iterator[str]:
         fired = Counter((event.kind, event.path) for event in self._meanwhile)
@@ -225,7 +229,7 @@ class Watches:
             yield f"watches/rearmed: {self._client}: event {kind} for {path}, unchanged"
 
     def _missed(self, table: str, path: str, since: int, now: int) -> int:
-        """The kind of event that a watch set again fires with at once, 0 if it does not."""
+        """The kind of event that a restored watch must fire immediately, or 0 if there is none."""
         if table not in TABLE:
             return 0
         exists = self._timeline.exists(path, now)

@@ -1,4 +1,7 @@
-"""The registers of a run, given to the search that does not believe the claimed order."""
+"""Checks that each register is linearizable, by searching for a valid order of its operations.
+
+Unlike ``revision_order``, this checker does not rely on the revisions in replies.
+"""
 
 from __future__ import annotations
 
@@ -12,29 +15,28 @@ from jepsen_lite.models import IMPOSSIBLE, Model, Step
 from tests.sim.history import History, Op, Outcome
 
 PREFIX: Final = "/register-"
-"""Paths of registers begin with it; they hold b"0" at first."""
+"""The path prefix of the znodes that serve as registers. Their initial value is b"0"."""
 CALLS_MAX: Final = 400
-"""Longer histories of one node are not searched."""
+"""Only this many operations of a register are searched. Later ones are ignored."""
 STEPS_MAX: Final = 200_000
 ANY_VERSION: Final = -1
 VERSION_AT: Final = 32
-"""Where a packed Stat holds the version."""
+"""The byte offset of the version in a packed stat."""
 
 
 class State(NamedTuple):
-    """The register: its version counts writes."""
+    """The state of a register. ``version`` counts its successful writes."""
 
     version: int
     value: bytes
 
 
 class Call(NamedTuple):
-    """One operation on the register.
+    """One operation on a register.
 
-    ``write``: the value written, None for a read. ``expected``: version demanded by a write.
-    ``seen``: the state a read returned; for a write that answered, the version it made, or −1
-    if it was refused because of its version. ``complete_us``: FOREVER if nobody knows whether
-    it happened.
+    ``write`` is the value to write, or None for a read. ``expected`` is the version that a write
+    requires, and ``seen`` is the state that a read returned. ``made`` is the version that a write
+    produced, or −1 if it was refused. ``complete_us`` is ``FOREVER`` if the outcome is unknown.
     """
 
     invoke_us: int
@@ -46,7 +48,7 @@ class Call(NamedTuple):
 
 
 def step(state: State, call: Call) -> State | None:
-    """The state after ``call``, None if its answer is impossible in ``state``."""
+    """Return the state after ``call``, or None if its result is impossible in ``state``."""
     if call.write is None:
         return state if call.seen == state else None
     accepted = call.expected in (ANY_VERSION, state.version)
@@ -59,7 +61,7 @@ def step(state: State, call: Call) -> State | None:
 
 
 def is_linearizable(calls: list[Call], initial: State, steps_max: int = STEPS_MAX) -> bool | None:
-    """None if the search reaches its step limit."""
+    """Whether the calls have a valid order. Return None if the search reaches its step limit."""
     model = Model(
         "znode", initial, lambda state, s: step(state, s.value) or IMPOSSIBLE, frozenset()
     )
@@ -73,7 +75,7 @@ def is_linearizable(calls: list[Call], initial: State, steps_max: int = STEPS_MA
 
 
 def check(history: History) -> list[str]:
-    """Registers whose linearizable history has no legal order at all."""
+    """Report each register whose operations have no valid order. An undecided search passes."""
     problems = []
     paths = dict.fromkeys(op.args[0] for op in history.ops if op.kind == "set")
     for path in filter(lambda path: path.startswith(PREFIX), paths):
@@ -91,7 +93,7 @@ def check(history: History) -> list[str]:
 
 
 def _unsure(call: Call) -> Call:
-    """The call as if the history ended before its answer."""
+    """Return the call as it would be recorded if the history had ended before its reply."""
     return call._replace(complete_us=FOREVER, seen=None, made=None)
 
 

@@ -1,9 +1,9 @@
-"""The order the service claims, verified.
+"""Checks linearizability by verifying the order that the revisions in replies claim.
 
-Every reply names a revision, so there is no order to search for: replay the committed log in the
-independent model, compare each answer with the model's at that revision, then check that the
-order respects real time. Passing proves linearizability whatever the service's honesty, because
-a legal order has been exhibited. O(n log n).
+Every reply carries a revision, so no search is needed and the check takes O(n log n) time. It
+replays the committed log in the independent model, compares each reply with the model's result at
+that revision, and checks that the order respects real time. A history that passes is linearizable
+even if the revisions came from a faulty server, because a valid order has been shown.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ KINDS: Final = {1: "create", 2: "delete", 5: "set", 7: "set_acl", 14: "multi", 3
 
 
 def check(history: History) -> list[str]:
-    """Everything wrong with a history; empty if it is linearizable in the claimed order."""
+    """Return the violations, or an empty list if the history is linearizable in revision order."""
     problems = check_log(history.log)
     if problems:
         return problems
@@ -38,7 +38,7 @@ def check(history: History) -> list[str]:
 
 
 def check_log(log: list[Committed]) -> list[str]:
-    """Indexes are dense from 1, terms never fall."""
+    """Check that indexes are consecutive from 1 and that terms never decrease."""
     problems: list[str] = []
     term = 0
     for at, entry in enumerate(log, 1):
@@ -53,11 +53,11 @@ def check_log(log: list[Committed]) -> list[str]:
 
 
 Executed = dict[tuple[int, int, int], Answer]
-"""Writes that took effect (or were refused at their place), by (session, epoch, seq)."""
+"""The writes that the log executed, successfully or with an error, by (session, epoch, seq)."""
 
 
 def _replay(history: History) -> tuple[Executed, list[str]]:
-    """Executed writes, and what is wrong with every read that the model answers differently."""
+    """Replay the log. Return the executed writes, and the violations among reads and duplicates."""
     reads = sorted(
         (op for op in history.ops if not op.is_write and _is_placed(op)),
         key=lambda op: op.revision,
@@ -86,14 +86,14 @@ def _replay(history: History) -> tuple[Executed, list[str]]:
 
 
 def _is_placed(op: Op) -> bool:
-    """It was answered, and says at which revision."""
+    """Whether the operation has a reply with a known revision."""
     return op.outcome is Outcome.OK and op.revision != UNKNOWN_REVISION
 
 
 def _check_reads(
     history: History, model: Model, reads: list[Op], at: int, problems: list[str]
 ) -> int:
-    """Compare the reads of this revision; the place of the first later one."""
+    """Check the reads at the model's revision, from ``reads[at]``. Return the next read's index."""
     while at < len(reads) and reads[at].revision == model.index:
         op = reads[at]
         code, body = answer_to(model.tree, op) if _has_role(history, model, op) else (NO_AUTH, ())
@@ -107,7 +107,7 @@ def _check_reads(
 
 
 def _has_role(history: History, model: Model, op: Op) -> bool:
-    """Whether the present roles allow a read to the login of its connection."""
+    """Whether the model's current roles allow this read for the login of its connection."""
     if not op.logins or op.logins[-1].code:
         return True
     who = replay_of(history).proven_by(op.logins[-1]) or ()
@@ -115,14 +115,15 @@ def _has_role(history: History, model: Model, op: Op) -> bool:
 
 
 def _plain(value: object) -> object:
-    """Lists and tuples compare equal."""
+    """Convert lists to tuples recursively, so that the two compare equal."""
     if isinstance(value, list | tuple):
         return tuple(_plain(item) for item in value)
     return value
 
 
 def _check_writes(ops: list[Op], executed: Executed) -> list[str]:
-    """Every answered write is in the log, where it says and with that answer."""
+    """Each answered write must be in the log with the revision and result of its reply, and a write
+    that definitely failed must not be."""
     problems = []
     at_index = {(answer.session, answer.index): answer for answer in executed.values()}
     for op in ops:
@@ -149,8 +150,8 @@ def _check_writes(ops: list[Op], executed: Executed) -> list[str]:
 
 
 def _told(op: Op, answer: Answer) -> bool:
-    """The client got the model's answer. ZooKeeper's wire leaves the Stat out of a transaction's
-    creates."""
+    """Whether the client received the model's result. The ZooKeeper protocol omits the stat from
+    the creates in a transaction."""
     if op.kind != "multi" or op.seq:
         return bool(_plain(op.body) == _plain(answer.body))
     return len(op.body) == len(answer.body) and all(
@@ -160,9 +161,9 @@ def _told(op: Op, answer: Answer) -> bool:
 
 
 def _check_invoked(history: History, executed: Executed) -> list[str]:
-    """Every executed write was asked for by its session, once, with these arguments.
+    """Each executed write must have been sent once by its session, with the same arguments.
 
-    The service itself may close a session whose client left before it was told of it.
+    The exception is a close: a server may close a session whose client left before learning of it.
     """
     asked: dict[tuple[int, int], Op] = {}
     problems = []
@@ -193,9 +194,12 @@ def _check_invoked(history: History, executed: Executed) -> list[str]:
 
 
 class _Unnumbered:
-    """Writes of clients that do not number them: told apart by their place in the log, or, where
-    the answer was lost, by their order. What is sent on one connection takes effect in order, and
-    what comes later on another was sent later."""
+    """Matches log entries with the writes of ZooKeeper clients, which have no sequence numbers.
+
+    An answered write is identified by its revision. Writes whose reply was lost are matched in the
+    order in which they were sent, because a session's writes take effect in that order, both within
+    a connection and from one connection to the next.
+    """
 
     def __init__(self, history: History) -> None:
         self._placed: dict[tuple[int, int], Op] = {}
@@ -209,7 +213,7 @@ class _Unnumbered:
                 self._unsure.setdefault(op.session, deque()).append(op)
 
     def find(self, answer: Answer) -> Op | None:
-        """Who asked for what was executed there; each is found once."""
+        """Return the request that produced ``answer``, or None. No request is matched twice."""
         placed = self._placed.get((answer.session, answer.index))
         if placed is not None:
             return placed
@@ -230,10 +234,10 @@ def _same_request(op: Op, answer: Answer) -> bool:
 
 
 def _check_real_time(ops: list[Op]) -> list[str]:
-    """What completed before an operation was invoked comes before it in the claimed order.
+    """An operation must be ordered after all operations that completed before it was invoked.
 
-    Intervals are closed: an operation invoked in the very microsecond in which another
-    completes is concurrent with it.
+    This applies to writes and linearizable reads. Intervals are closed, so an operation that is
+    invoked in the microsecond in which another completes is concurrent with it.
     """
     done = sorted(filter(_is_placed, ops), key=lambda op: op.complete_us)
     started = sorted(
@@ -256,10 +260,10 @@ def _check_real_time(ops: list[Op]) -> list[str]:
 
 
 def _check_session_order(ops: list[Op]) -> list[str]:
-    """In a session, revisions never fall and writes take effect in the order of their numbers."""
+    """Within a session, the revisions of replies never decrease. Resent requests are exempt."""
     problems = []
     last: dict[int, Op] = {}
-    for op in ops:  # in the order the clients sent them
+    for op in ops:  # The operations are in the order in which the clients sent them.
         if not _is_placed(op) or op.sent_again:
             continue
         before = last.get(op.session)
@@ -270,8 +274,8 @@ def _check_session_order(ops: list[Op]) -> list[str]:
 
 
 def _check_client_order(ops: list[Op]) -> list[str]:
-    """Writes that a client numbers take effect in the order in which they were asked for, those
-    included that had to be sent again."""
+    """A session's sequence numbers, which fix the order of its writes, must follow the order in
+    which the writes were requested. This includes resent writes."""
     problems = []
     last: dict[int, Op] = {}
     for op in ops:
@@ -285,7 +289,7 @@ def _check_client_order(ops: list[Op]) -> list[str]:
 
 
 def _check_final_tree(history: History) -> list[str]:
-    """What nodes hold in the end is what the log makes, down to every Stat."""
+    """The final tree of the servers must equal the model's, including every stat."""
     if history.final_tree is None:
         return []
     model = Model()

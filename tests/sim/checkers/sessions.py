@@ -1,10 +1,15 @@
-"""Sessions end when they may and as soon as they must, and clients are told the truth.
+"""Checks that sessions expire neither early nor late, and that their expiry has the right effects.
 
-Rules, by name: ``E1`` (an ephemeral is there exactly while its session is open), ``E2`` (nothing
-of a session has an effect, or is served, after its end), ``E3`` (none is expired before a whole
-time-out has passed since its last confirmed contact, or while its client may believe to hold),
-``E4`` (a session whose client is gone ends soon after the cluster is whole), ``E5`` (who is told
-*expired* is), ``E6`` (a leader expires only whom it has itself given a whole time-out).
+The times that clients recorded are compared with the times at which entries were applied. The
+rules:
+
+- ``E1``: an ephemeral znode exists only while its session is open.
+- ``E2``: no request of a session succeeds after the session has ended.
+- ``E3``: a session does not expire within one timeout of its last confirmed contact, or while its
+  client may still rely on its holds.
+- ``E4``: a session whose client is gone ends within a bounded time after the cluster has healed.
+- ``E5``: a client is told that its session has expired only after the log has ended it.
+- ``E6``: a leader expires a session only after a full timeout has passed in its own term.
 """
 
 from __future__ import annotations
@@ -20,16 +25,15 @@ from tests.sim.replay import Replay, owner_of, replay_of
 
 SESSION_ENDS: Final = (CLOSE_SESSION, EXPIRE_SESSION)
 DRIFT_ALLOWANCE_PPM: Final = 2_000
-"""Clocks that differ by up to this much are within the contract."""
+"""The clock drift, in parts per million, up to which the timing guarantees must hold."""
 LATE_US: Final = 6_000_000
-"""What may come on top of a time-out after healing: the grace of 2 s, and electing a leader that
-starts all time-outs anew."""
+"""How long after its timeout a session may still be open in a healed cluster. This covers the grace
+period of 2 s and an election, which restarts all timeouts."""
 STAT_IN: Final = {"create": 1, "get": 1, "set": 0, "exists": 0}
-"""Where the answers of these hold the Stat of the node they name."""
+"""For each kind of operation, the position of the znode's stat in the reply."""
 
 
 def check(history: History) -> list[str]:
-    """Everything wrong with how sessions lived and ended."""
     replay = replay_of(history)
     return [
         *_check_owners(history),
@@ -46,7 +50,7 @@ def check(history: History) -> list[str]:
 
 
 def _check_owners(history: History) -> Iterator[str]:
-    """Every ephemeral's owner is open (the model's own rule; here against its own mistakes)."""
+    """Check the model itself: when a session ends, none of its ephemeral znodes may remain."""
     model = Model()
     for entry in history.log:
         answer = model.apply(entry.index, entry.kind, entry.payload)
@@ -61,7 +65,7 @@ def _outliving(model: Model, entry: Committed) -> Iterator[str]:
 
 
 def _check_shown(history: History, replay: Replay) -> Iterator[str]:
-    """No answer shows an ephemeral of a session that was not open then."""
+    """No reply may show an ephemeral znode whose session was not open at the reply's revision."""
     for op in history.ops:
         stat = _stat_of(op)
         owner = owner_of(stat) if stat else 0
@@ -81,7 +85,7 @@ def _is_placed(op: Op) -> bool:
     return op.outcome is Outcome.OK and op.revision != UNKNOWN_REVISION
 
 
-# --- ends ---------------------------------------------------------------------------------------
+# --- session ends ---------------------------------------------------------------------------------
 
 
 def _check_after_end(history: History, replay: Replay) -> Iterator[str]:
@@ -101,13 +105,13 @@ def _expiries(history: History, replay: Replay) -> Iterator[tuple[Committed, Ans
 
 
 def _less_drift(timeout_ms: int) -> int:
-    """Microseconds of a time-out that even a fast clock needs."""
+    """The true duration of a timeout, in microseconds, on the fastest clock that is allowed."""
     timeout_us = timeout_ms * 1_000
     return timeout_us - timeout_us * DRIFT_ALLOWANCE_PPM // 1_000_000
 
 
 def _check_not_early(history: History, replay: Replay) -> Iterator[str]:
-    """Not before the last confirmed contact plus the whole timeout."""
+    """A session must outlast its client's holds, and its last confirmed contact by one timeout."""
     for entry, answer in _expiries(history, replay):
         life = history.sessions.get(answer.session)
         if life is None or not history.clocks_within_bounds:
@@ -123,7 +127,7 @@ def _check_not_early(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _check_in_time(history: History, replay: Replay) -> Iterator[str]:
-    """Clients that are gone, or that were never told of the session, cannot keep it."""
+    """A session must end in time if its client has died or never learned of it."""
     for session, opened in replay.opened.items():
         life = history.sessions.get(session)
         gone_us = history.applied_us[opened] if life is None else life.gone_us
@@ -150,7 +154,7 @@ def _check_told(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _check_terms(history: History, replay: Replay) -> Iterator[str]:
-    """Who leads knows nothing of contacts before its own term: it must wait a whole time-out."""
+    """A new leader does not know of heartbeats before its term, so it must wait a full timeout."""
     for entry, answer in _expiries(history, replay):
         if not history.clocks_within_bounds:
             return

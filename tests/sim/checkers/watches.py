@@ -1,13 +1,18 @@
-"""What watch streams told is what the log did, in order, once, whole, and in time.
+"""Checks that watch streams deliver the log's changes completely, once and in order.
 
-Rules, by name: ``filter`` (only what the stream asked for), ``ordered`` (revisions grow),
-``unique`` (none comes twice), ``reliable`` (no gap, also across a resume and before a bookmark),
-``atomic`` (one revision's changes come whole), ``changes`` (kinds, stats, values are right),
-``newer-state`` (an event precedes every reply that could show its effect; a listing that stands
-in for events which were compacted away may follow it), ``listing`` (a listing
-is the tree at its revision).
+The events in the replayed log are compared first with the messages on each connection, and then
+with the events that the client library passed to programs. ``one_shots`` checks ZooKeeper-style
+watches. The rules for streams:
 
-First for each connection as it was on the wire, then for what the library handed to programs.
+- ``filter``: a stream receives only the changes that it asked for.
+- ``ordered``: revisions increase.
+- ``unique``: no revision is delivered twice.
+- ``reliable``: no revision is skipped, even across a resume or before a bookmark.
+- ``atomic``: all changes of a revision are delivered together.
+- ``changes``: each change has the right kind, stats and values.
+- ``newer-state``: an event arrives before any reply that could show its effect. A listing that
+  replaces compacted events may arrive after such a reply.
+- ``listing``: a listing equals the tree at its revision.
 """
 
 from __future__ import annotations
@@ -28,7 +33,6 @@ Changes = tuple[tuple[Any, ...], ...]
 
 
 def check(history: History) -> list[str]:
-    """Everything wrong with what streams told."""
     if not history.transcripts and not history.subscriptions:
         return []
     expected = _Expected(replay_of(history))
@@ -43,7 +47,7 @@ def check(history: History) -> list[str]:
 
 
 class _Expected:
-    """What each kind of stream should hear, worked out once."""
+    """The events that a stream should receive, cached by path and mode."""
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
@@ -53,7 +57,7 @@ class _Expected:
         key = (path, mode)
         if key not in self._heard:
             heard = self._heard[key] = self._replay.heard_by(path, mode)
-            # A resumed stream skips the events of a znode that has been protected since.
+            # A resumed stream skips the events of a znode that an ACL has hidden since.
             hidden_at = self._replay.hidden_at
             heard.revisions = [
                 revision
@@ -64,13 +68,13 @@ class _Expected:
 
 
 class _Stream:
-    """One stream as its hearer sees it. ``told``: everything up to this revision is known."""
+    """The receiver's state of one stream. All events up to revision ``told`` are accounted for."""
 
     def __init__(self, name: str, heard: Heard, values: bool) -> None:
         self.name = name
         self.told = -1
         self.newest = -1
-        """Revision of the last event."""
+        """The revision of the newest event received."""
         self._heard = heard
         self._values = values
         self._parts: list[tuple[Any, ...]] = []
@@ -78,11 +82,11 @@ class _Stream:
         self._next_part = 0
 
     def start(self, revision: int) -> None:
-        """Everything after ``revision`` is owed."""
+        """Expect every event after ``revision``."""
         self.told = revision
 
     def replied(self, revision: int) -> list[str]:
-        """A reply that shows the state at ``revision`` arrived."""
+        """Check that all events up to ``revision`` arrived before a reply at that revision."""
         owed = self._heard.after(self.told)
         if owed > revision:
             return []
@@ -90,12 +94,12 @@ class _Stream:
         return [f"watches/newer-state: {self.name}: a reply at {revision} before event {owed}"]
 
     def is_compacted(self, compactions: set[int]) -> bool:
-        """What it should tell next was compacted away when it was resumed."""
+        """Whether a resume between the last event and the next one was refused as compacted."""
         owed = self._heard.after(self.told)
         return any(self.newest <= compacted < owed for compacted in compactions)
 
     def pushed(self, push: Pushed) -> list[str]:
-        """A message of the stream arrived."""
+        """Check one message, which is a bookmark or a part of a revision's changes."""
         if self._parts and push.revision != self._part_of:
             problem = f"watches/atomic: {self.name}: {push.revision} inside {self._part_of}"
             self._parts, self._next_part = [], 0
@@ -126,7 +130,7 @@ class _Stream:
         return problems
 
     def event(self, revision: int, changes: Changes) -> list[str]:
-        """All changes of one revision arrived."""
+        """Check the order and content of one revision's complete changes."""
         problems = self._check_position(revision)
         self.told, self.newest = max(self.told, revision), max(self.newest, revision)
         problems += self._check_content(revision, changes)
@@ -161,7 +165,7 @@ class _Stream:
 
 
 def _shown(change: tuple[object, ...], values: bool) -> tuple[object, ...]:
-    """A change as a stream with or without values carries it."""
+    """Return a change as a stream carries it, omitting the data unless ``values`` is set."""
     kind, path, stat, data, prev_stat, prev_data = change
     return (kind, path, stat, data if values else None, prev_stat, prev_data if values else None)
 
@@ -171,7 +175,7 @@ def _some(changes: Counter[tuple[Any, ...]]) -> str:
 
 
 class _Connection:
-    """Walks through one transcript."""
+    """Checks the streams in the transcript of one connection."""
 
     def __init__(self, transcript: Transcript, expected: _Expected) -> None:
         self._transcript = transcript
@@ -179,10 +183,9 @@ class _Connection:
         self._asked: dict[int, Asked] = {}
         self._streams: dict[int, _Stream] = {}
         self._left: set[int] = set()
-        """Streams that the client has ended: what is under way may still come."""
+        """Streams that the client has cancelled. Their messages in flight may still arrive."""
 
     def problems(self) -> list[str]:
-        """Everything wrong on this connection."""
         found: list[str] = []
         for item in self._transcript.items:
             if isinstance(item, Asked):
@@ -230,7 +233,7 @@ class _Connection:
 def _check_subscription(
     history: History, subscription: Subscription, expected: _Expected
 ) -> list[str]:
-    """The same rules for a stream that the library has resumed from connection to connection."""
+    """Apply the rules to a stream as the client library delivered it, across reconnections."""
     heard = expected.of(subscription.path, subscription.mode)
     name = f"{subscription.client}'s subscription to {subscription.path}"
     stream = _Stream(name, heard, subscription.values)
@@ -255,8 +258,11 @@ def _check_subscription(
 
 
 def _compactions(history: History, subscription: Subscription) -> set[int]:
-    """Revisions from which on the client was told that the service no longer knows what happened:
-    what comes next is a listing, and answers to what was asked meanwhile may precede it."""
+    """The revisions from which the client tried to resume and was refused because of compaction.
+
+    After such a refusal the library delivers a listing, and replies to other requests may precede
+    it.
+    """
     found: set[int] = set()
     for transcript in history.transcripts:
         if transcript.client != subscription.client:
@@ -290,9 +296,9 @@ def _hear(
 
 
 def _newest_applied(history: History, time_us: int) -> int:
-    """The newest index that any node had applied by then; −1 if there is no such time.
+    """The highest index that any node had applied by ``time_us``, or −1 if the time is unset.
 
-    A stream established by then listens at the latest from there on.
+    A stream that was established by then must deliver every later change.
     """
     if time_us < 0:
         return -1
@@ -300,7 +306,7 @@ def _newest_applied(history: History, time_us: int) -> int:
 
 
 def _check_listings(history: History) -> list[str]:
-    """Every listing is the tree at its revision."""
+    """Check that every listing equals the model's tree at its revision."""
     wanted: dict[int, list[tuple[Subscription, dict[str, tuple[bytes | None, bytes]]]]] = {}
     for subscription in history.subscriptions:
         for revision, listing in subscription.listings.items():
@@ -319,7 +325,7 @@ def _check_listings(history: History) -> list[str]:
 
 
 def _listed(model: Model, subscription: Subscription) -> dict[str, tuple[bytes | None, bytes]]:
-    """What a listing must hold: the node and its children, or everything below it."""
+    """The expected listing: the readable znodes among the path and its children or descendants."""
     path, values = subscription.path, subscription.values
     below = path if path == "/" else f"{path}/"
     deep = subscription.mode == RECURSIVE
