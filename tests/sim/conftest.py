@@ -1,4 +1,4 @@
-"""In which order the simulator's tests run."""
+"""Sets the order in which the simulator's tests run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ HERE: Final = Path(__file__).parent
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """What once failed runs first: it is the likeliest to fail again."""
+    """Run the saved regression plans first, because they are the most likely to fail."""
     positions = [at for at, item in enumerate(items) if item.path.parent == HERE]
     ours = [items[at] for at in positions]
     ours.sort(key=lambda item: item.get_closest_marker("corpus") is None)

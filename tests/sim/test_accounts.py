@@ -33,7 +33,7 @@ def _change(made, key, record, **arguments):
 
 @pytest.fixture
 def made():
-    """The user ann may write /a and has done so."""
+    """A valid history in which the user ann has write access to /a and has written to it."""
     made = Handmade()
     made.history.sessions[made.open_session()] = SessionLife(made.session, 10_000)
     made.create("/a")
@@ -62,14 +62,14 @@ def _new_password(made):
 
 
 def test_a_change_must_be_what_was_asked_for(made):
-    """Here the log holds another password."""
+    """The checker rejects a logged password that differs from the one in the request."""
     made.history.account_requests[-1].arguments["password"] = "other"
 
     assert _found(made) == ("accounts/unasked", "accounts/lost")
 
 
 def test_a_change_happens_once(made):
-    """Even if repeating it changes nothing."""
+    """One request cannot account for two log entries, even if the second changes nothing."""
     grant = {"action": "grant", "role": "staff", "path": "/a", "access": "write"}
     for _ in range(2):
         request = _change(made, b"role/staff", {"/a": ACCESS["write"]}, **grant)
@@ -82,7 +82,7 @@ def test_a_change_happens_once(made):
 
 
 def test_a_change_is_applied_before_it_is_acknowledged(made):
-    """A reply that precedes the entry does not count for it."""
+    """A change counts as lost if it was acknowledged before its entry was applied."""
     request = _new_password(made)
     request.complete_us = request.invoke_us
 
@@ -97,7 +97,7 @@ def test_a_change_is_applied_before_it_is_acknowledged(made):
     ],
 )
 def test_a_stale_answer_is_found(made, arguments, right, wrong):
-    """Refusals and listings must reflect every change that was complete before."""
+    """Refusals and listings must reflect every change that completed before the request."""
     request = AccountRequest(arguments, made.now_us, made.now_us + 1, *right)
     made.history.account_requests.append(request)
     assert _found(made) == ()
@@ -112,7 +112,7 @@ def test_a_stale_answer_is_found(made, arguments, right, wrong):
     [("two", 0, True), ("one", AUTH_FAILED, True), ("one", 0, False), ("two", AUTH_FAILED, False)],
 )
 def test_only_the_current_password_logs_in(made, password, code, is_right):
-    """After a change, the old one is refused and the new one accepted."""
+    """After a password change, the old password must be refused and the new one accepted."""
     _new_password(made)
     _login(made, password, code)
 
@@ -120,7 +120,7 @@ def test_only_the_current_password_logs_in(made, password, code, is_right):
 
 
 def test_a_write_keeps_its_login(made):
-    """Without it, no role would restrict the write."""
+    """The checker rejects a write that is logged without its client's login, as it evades roles."""
     made.who = None
     made.set("/b", b"x").logins = (made.history.logins[0],)
 
@@ -129,7 +129,8 @@ def test_a_write_keeps_its_login(made):
 
 @pytest.mark.parametrize(("path", "is_revoked"), [("/b", False), ("/a", True)])
 def test_roles_restrict_reads_and_writes(made, path, is_revoked):
-    """A path outside the grants is refused, and so is any path once the password has changed."""
+    """Reads and writes must be refused outside a user's grants, and everywhere once the password of
+    the login has changed."""
     if is_revoked:
         _new_password(made)
     write, read = made.set(path, b"y"), made.get(path)

@@ -1,4 +1,4 @@
-"""The smaller checkers: counters, sequences, and the search that believes nobody."""
+"""Tests of the ``exactly_once`` and ``registers`` checkers on handwritten and random histories."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _increments(outcomes: list[Outcome]) -> History:
 
 
 def test_a_counter_may_count_what_nobody_knows() -> None:
-    """The final value may or may not include increments whose answer was lost."""
+    """A counter's final value may or may not include increments whose reply was lost."""
     history = _increments([Outcome.OK, Outcome.INFO, Outcome.OK])
 
     assert exactly_once.check_counter(history, "/c", 2) == []
@@ -37,14 +37,14 @@ def test_a_counter_may_count_what_nobody_knows() -> None:
     ("final", "problem"), [(1, "exactly_once/lost: "), (4, "exactly_once/twice: ")]
 )
 def test_a_wrong_counter_is_found(final: int, problem: str) -> None:
-    """Fewer than acknowledged is loss, more than possible is repetition."""
+    """A final value below the acknowledged increments or above the possible ones is reported."""
     history = _increments([Outcome.OK, Outcome.INFO, Outcome.OK])
 
     assert any(p.startswith(problem) for p in exactly_once.check_counter(history, "/c", final))
 
 
 def test_two_increments_to_one_value_are_found() -> None:
-    """Two acknowledged sets to the same count mean that one overwrote the other."""
+    """Two acknowledged increments that wrote the same value are reported as an overwrite."""
     history = _increments([Outcome.OK, Outcome.OK])
     history.ops[1].args = history.ops[0].args
 
@@ -64,7 +64,7 @@ def _sequence() -> Handmade:
 
 
 def test_a_sequence_that_adds_up_passes() -> None:
-    """One node for each acknowledged create, in order."""
+    """A sequence passes if it has one znode for each acknowledged create, in order."""
     made = _sequence()
     names = [p.rpartition("/")[2] for p in made.model.tree.nodes if p.startswith("/q/")]
 
@@ -72,7 +72,7 @@ def test_a_sequence_that_adds_up_passes() -> None:
 
 
 def test_broken_sequences_are_found() -> None:
-    """A missing node, a node too many, a reused suffix and a suffix out of order."""
+    """Missing and extra znodes, and reused and misordered suffixes, are each reported."""
     made = _sequence()
     names = [p.rpartition("/")[2] for p in made.model.tree.nodes if p.startswith("/q/")]
     creates = [op for op in made.history.ops if op.args[0] == "/q/n"]
@@ -88,7 +88,7 @@ def test_broken_sequences_are_found() -> None:
     assert "exactly_once/same-name: " in problems(names)
 
 
-# --- the search ---------------------------------------------------------------------------------
+# --- the linearizability search -------------------------------------------------------------------
 
 START = State(0, b"0")
 
@@ -122,12 +122,12 @@ def _read(start: int, end: int, version: int, value: bytes) -> Call:
     ],
 )
 def test_the_search_judges_small_histories(calls: list[Call], verdict: bool) -> None:
-    """Known verdicts on histories that fit on one line."""
+    """The search gives the known verdict on small histories of reads and conditional writes."""
     assert registers.is_linearizable(calls, START) is verdict
 
 
 def _brute_force(calls: list[Call]) -> bool:
-    """Try every order of every subset that holds all answered calls."""
+    """Try every order of the answered calls together with every subset of the unanswered ones."""
     unsure = [call for call in calls if call.complete_us == FOREVER]
     sure = [call for call in calls if call.complete_us != FOREVER]
     for size in range(len(unsure) + 1):
@@ -164,7 +164,7 @@ def _random_calls(stream: random.Random) -> list[Call]:
 
 
 def test_the_search_agrees_with_brute_force() -> None:
-    """On 3,000 random histories of up to five calls the verdict is that of trying everything."""
+    """The search agrees with exhaustive enumeration on 3,000 random histories of up to 5 calls."""
     stream = random.Random(1)
     verdicts = set()
     for _ in range(3_000):
@@ -177,7 +177,7 @@ def test_the_search_agrees_with_brute_force() -> None:
 
 
 def test_the_search_gives_up_in_time() -> None:
-    """Past its step limit the search says that it does not know."""
+    """The search returns None when it reaches its step limit."""
     calls = [_write(0, FOREVER, b"%d" % at, None) for at in range(20)]
     calls.append(_read(1, 2, 99, b"99"))
 
@@ -192,7 +192,8 @@ def test_the_search_gives_up_in_time() -> None:
     [("/a has children", True), ("/a has 2 children", False), ("/b has children", False)],
 )
 def test_a_repeated_error_may_differ_only_by_redaction(message, is_same):
-    """The caller may have lost READ between the two replies."""
+    """A repeated error may omit figures, because the caller may have lost READ in the meantime. Any
+    other difference is reported."""
     history, again = _sent_again()
     again.op.code, again.op.body = -111, ("/a has 1 children", None)
     history.repeats[:] = [Repeat(again.op, -111, again.revision, (message, None))]
@@ -207,7 +208,7 @@ def _sent_again() -> tuple[History, Repeat]:
 
 
 def test_a_repeat_with_the_first_answer_passes() -> None:
-    """Whoever sends a write again hears what it heard before."""
+    """A resent write passes if it gets its original reply."""
     history, _ = _sent_again()
 
     assert exactly_once.check(history) == []
@@ -223,7 +224,7 @@ def test_a_repeat_with_the_first_answer_passes() -> None:
     ],
 )
 def test_a_repeat_with_another_answer_is_named(change: dict[str, Any], rule: str) -> None:
-    """A second effect, another verdict, or an answer forgotten before its time."""
+    """A resent write is reported if its revision, code or body differs, or its result is gone."""
     history, again = _sent_again()
     for name, value in change.items():
         setattr(again, name, value)
@@ -233,7 +234,7 @@ def test_a_repeat_with_another_answer_is_named(change: dict[str, Any], rule: str
 
 
 def test_an_answer_that_was_forgotten_is_named() -> None:
-    """The client library, too, acknowledges only what it has been answered."""
+    """A ``RESULT_UNKNOWN`` reply to a write that the client is still waiting for is reported."""
     made = Handmade()
     made.open_session()
     made.create("/r").code = RESULT_UNKNOWN
@@ -242,11 +243,11 @@ def test_an_answer_that_was_forgotten_is_named() -> None:
     assert problem.startswith("exactly_once/forgotten: ")
 
 
-# --- what became of a write -----------------------------------------------------------------------
+# --- queries about the outcome of a write ---------------------------------------------------------
 
 
 def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
-    """What is wrong with such an answer about the writes of a session: two, and it has ended."""
+    """Check this answer to a query about a session that made two writes and then expired."""
     made = Handmade()
     session = made.open_session()
     made.create("/r", b"0")
@@ -261,7 +262,7 @@ def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
     [("applied", 2, 3), ("not applied", 3, 0), ("unknown", 2, 0), ("not yet", 2, 0)],
 )
 def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> None:
-    """Its own revision; that it never happened; or nothing certain."""
+    """A query about a write may give its true outcome or leave the outcome open."""
     assert _asked_after(outcome, seq, revision) == []
 
 
@@ -270,7 +271,7 @@ def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> N
     [("applied", 2, 2), ("applied", 3, 4), ("not applied", 2, 0)],
 )
 def test_a_false_fate_is_named(outcome: str, seq: int, revision: int) -> None:
-    """Another write's result; one that never happened; one that did."""
+    """An answer is reported if it has the wrong revision, invents a write or denies a real one."""
     (problem,) = _asked_after(outcome, seq, revision)
 
     assert problem.startswith("exactly_once/fate: ")

@@ -1,7 +1,7 @@
-"""The simulation must notice what it is there for: each control breaks one promise on purpose.
+"""Negative controls: each test breaks one assumption on purpose, and the simulator must notice.
 
-A control is found if any of its seeds fails by the expected name; seeds that hold by luck are
-allowed, a control that no seed finds is not.
+A control passes if at least one of its seeds violates an expected rule. Other seeds may pass by
+chance.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ def _plan(seed: int, *faults: str) -> Plan:
 
 
 def _disks_lie(cluster: Cluster) -> None:
-    """A write is reported before it is on disk."""
+    """Make disks report a write as complete before it is durable."""
     cluster.disks_lie = True
 
 
 def _reads_do_not_ask(cluster: Cluster) -> None:
-    """Linearizable reads are served without asking a majority."""
+    """Make servers answer linearizable reads without confirming them with a majority."""
 
     def sabotage(member: Member) -> None:
         assert member.node is not None
@@ -50,7 +50,7 @@ def _reads_do_not_ask(cluster: Cluster) -> None:
 
 
 def _leader_is_impatient(cluster: Cluster) -> None:
-    """Sessions are ended long before their time-out has passed."""
+    """Make the leader expire sessions long before their timeout."""
 
     def sabotage(member: Member) -> None:
         assert member.node is not None
@@ -60,7 +60,7 @@ def _leader_is_impatient(cluster: Cluster) -> None:
 
 
 def _one_node_applies_something_else(cluster: Cluster) -> None:
-    """One replica's state differs from the others' by a single byte."""
+    """Make one replica apply commands in which a byte of the path is changed."""
 
     def falsified(slices: list[LogSlice]) -> list[LogSlice]:
         return [
@@ -89,7 +89,7 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
 def test_a_broken_promise_is_noticed(
     alter: Callable[[Cluster], None], faults: tuple[str, ...], names: tuple[str, ...]
 ) -> None:
-    """Some seed fails, and by the name of what was broken."""
+    """Each sabotage makes at least one seed violate a rule that is meant to detect it."""
     found: list[str] = []
     for seed in SEEDS:
         found += run_plan(_plan(seed, *faults), alter=alter).problems

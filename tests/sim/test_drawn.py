@@ -1,4 +1,5 @@
-"""Plans drawn by Hypothesis: here the same ones each time, in ``make sim`` others each night."""
+"""Tests of plans that Hypothesis generates. The simulated ones are the same on every run, whereas
+``make sim`` draws new ones."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from tests.sim.strategies import plans
 pytestmark = pytest.mark.long
 
 EXAMPLES: Final = 25
-"""Each is a whole cluster; the search goes on in ``make sim`` (``drawn``)."""
+"""Few, because each example simulates a whole cluster. ``make sim`` continues the search."""
 
 _settings = settings(
     deadline=None,
@@ -32,7 +33,7 @@ _settings = settings(
 @_settings
 @given(plans())
 def test_drawn_plans_hold(plan: Plan) -> None:
-    """Everything promised holds."""
+    """No generated plan violates an invariant or a checker's rule."""
     result = run_plan(plan)
 
     assert not result.problems, report(result)
@@ -41,7 +42,7 @@ def test_drawn_plans_hold(plan: Plan) -> None:
 @settings(max_examples=50, deadline=None)
 @given(plans())
 def test_a_plan_survives_its_file(plan: Plan) -> None:
-    """What a failing example is kept as gives the same plan again."""
+    """A generated plan is unchanged by a round trip through JSON, so a failure can be replayed."""
     assert from_json(to_json(plan)) == plan
 
 
@@ -51,7 +52,8 @@ def _breaks_if_struck_twice(plan: Plan) -> Result:
 
 
 def test_every_night_draws_other_plans() -> None:
-    """As many as were asked for, which the night's seed decides; the plainest come every time."""
+    """The nightly search runs the requested number of plans, and its seed determines them.
+    Different seeds share only a few plans."""
     nights: list[list[str]] = [[], [], []]
 
     for seed, night in zip((1, 2, 1), nights, strict=True):
@@ -67,7 +69,7 @@ def test_every_night_draws_other_plans() -> None:
 
 
 def test_a_nights_failure_is_shrunk() -> None:
-    """The search ends with it, and what is reported is the smallest plan."""
+    """The nightly search stops at the first failure and also reports the shrunk plan."""
     tally = drawn.look(1, 100, _breaks_if_struck_twice)
 
     first, smallest = tally.failed
@@ -76,5 +78,5 @@ def test_a_nights_failure_is_shrunk() -> None:
 
 
 def test_a_night_ends_in_time() -> None:
-    """No plan is begun when the time is over."""
+    """The nightly search starts no plan after its time limit."""
     assert drawn.look(1, 100, _breaks_if_struck_twice, seconds_max=0).runs == 0

@@ -17,7 +17,7 @@ from tests.sim.engine.streams import Streams
 
 
 class _Party:
-    """An owner of stream ends: remembers what it heard."""
+    """A process that listens and dials, and records everything that it receives."""
 
     def __init__(self, network: Network, name: str) -> None:
         self.process = Process(network.kernel, name)
@@ -78,7 +78,7 @@ def _writes(party: _Party, *items: object) -> None:
 
 
 def test_events_run_in_order_of_time_then_of_scheduling() -> None:
-    """Equal times keep the order in which they were scheduled."""
+    """Events run in order of time, and those with equal times in the order of scheduling."""
     kernel, ran = Kernel(1), list[str]()
     for name, delay in (("late", 20), ("first", 10), ("second", 10)):
         kernel.schedule(delay, functools.partial(ran.append, name))
@@ -89,7 +89,7 @@ def test_events_run_in_order_of_time_then_of_scheduling() -> None:
 
 
 def test_a_cancelled_event_does_not_run() -> None:
-    """Cancelling is final."""
+    """A cancelled event never runs."""
     kernel, ran = Kernel(1), list[int]()
     kernel.schedule(5, lambda: ran.append(1)).cancel()
     kernel.run_until(10)
@@ -98,7 +98,7 @@ def test_a_cancelled_event_does_not_run() -> None:
 
 
 def test_a_loop_without_time_is_caught() -> None:
-    """Events that keep scheduling events at the same time end the run."""
+    """The kernel fails if events keep scheduling events without the clock advancing."""
     kernel = Kernel(1)
 
     def again() -> None:
@@ -110,7 +110,7 @@ def test_a_loop_without_time_is_caught() -> None:
 
 
 def test_streams_depend_on_seed_and_name_only() -> None:
-    """Drawing from one stream leaves the others as they are."""
+    """A random stream is repeatable, and drawing from it does not affect the other streams."""
     one, two = Streams(7), Streams(7)
     one.get("network").random()
 
@@ -123,7 +123,7 @@ def test_streams_depend_on_seed_and_name_only() -> None:
 
 
 def test_a_dead_process_gets_nothing_even_after_its_restart() -> None:
-    """What was scheduled for an earlier life never runs."""
+    """A timer that was set before a crash does not fire after the restart."""
     kernel, ran = Kernel(1), list[int]()
     process = Process(kernel, "p")
     process.start()
@@ -137,7 +137,7 @@ def test_a_dead_process_gets_nothing_even_after_its_restart() -> None:
 
 
 def test_a_paused_process_catches_up_in_order() -> None:
-    """Timers that fell due during a pause run at its end, in their old order."""
+    """Timers that become due during a pause fire when it ends, in order of their deadlines."""
     kernel, ran = Kernel(1), list[int]()
     process = Process(kernel, "p")
     process.start()
@@ -153,7 +153,7 @@ def test_a_paused_process_catches_up_in_order() -> None:
 
 
 def test_killed_ends_the_process_at_that_point() -> None:
-    """A kill point raised inside an event crashes the event's process and nothing else."""
+    """Raising ``Killed`` in an event crashes its process and drops that process's other events."""
     kernel, deaths = Kernel(1), list[bool]()
     process = Process(kernel, "p")
     process.on_death.append(deaths.append)
@@ -171,7 +171,7 @@ def test_killed_ends_the_process_at_that_point() -> None:
 
 
 def test_a_drifting_clock_drifts() -> None:
-    """A fast clock reads more and its timers fire earlier in true time."""
+    """A fast clock runs ahead of true time, and its timers fire early."""
     kernel = Kernel(1)
     process = Process(kernel, "p")
     process.clock.rate_ppm = 100_000
@@ -185,7 +185,7 @@ def test_a_drifting_clock_drifts() -> None:
 
 
 def test_a_clock_that_changes_its_pace_does_not_step() -> None:
-    """Only the pace changes; the wall clock can be stepped, the monotonic one never."""
+    """Neither a change of rate nor a step of the wall clock makes monotonic time jump."""
     kernel = Kernel(1)
     clock = Process(kernel, "p").clock
     kernel.run_until(10 * US_PER_S)
@@ -214,7 +214,7 @@ def test_a_stream_keeps_order_both_ways() -> None:
 
 
 def test_a_closed_stream_delivers_what_was_written() -> None:
-    """Closing sends the end after the data; the owner who closed hears nothing."""
+    """After a close, the other end receives the data and then EOF. The closing end gets no EOF."""
     kernel, one, two = _pair()
     _writes(one, 1, 2)
     assert one.end is not None
@@ -227,7 +227,7 @@ def test_a_closed_stream_delivers_what_was_written() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_broken_stream_delivers_a_prefix(seed: int) -> None:
-    """A reset may lose the newest items, never one in the middle, and both ends hear of it."""
+    """A reset may lose the last items but never one in the middle, and both ends are notified."""
     kernel, one, two = _pair(seed)
     _writes(one, *range(20))
     kernel.run_until(kernel.now_us + 700)
@@ -241,7 +241,7 @@ def test_a_broken_stream_delivers_a_prefix(seed: int) -> None:
 
 
 def test_a_cut_path_holds_items_until_it_heals() -> None:
-    """One direction waits, the other goes on; healing delivers everything in order."""
+    """A cut delays items in its direction only, and healing delivers them in order."""
     kernel, one, two = _pair()
     one.network.cut("a", "b")
     _writes(one, 1, 2)
@@ -257,7 +257,7 @@ def test_a_cut_path_holds_items_until_it_heals() -> None:
 
 
 def test_a_path_that_stays_cut_ends_the_stream() -> None:
-    """Both owners hear the end once the time to give up has passed, and no new dial succeeds."""
+    """A lasting cut ends the stream at both ends after the timeout, and new dials fail."""
     kernel, one, two = _pair()
     one.network.cut("a", "b")
     kernel.run_until(kernel.now_us + GIVE_UP_US + US_PER_S)
@@ -269,7 +269,7 @@ def test_a_path_that_stays_cut_ends_the_stream() -> None:
 
 
 def test_a_clogged_path_delivers_late_and_in_order() -> None:
-    """What is sent into a clogged direction arrives after it, the other direction goes on."""
+    """Congestion delays items in its direction only, keeps their order, and ends on healing."""
     kernel, one, two = _pair()
     one.network.clog("a", "b", US_PER_S)
     _writes(one, 1, 2)
@@ -287,8 +287,7 @@ def test_a_clogged_path_delivers_late_and_in_order() -> None:
 
 
 def test_a_killed_process_is_heard_of_and_a_dark_machine_is_not() -> None:
-    """Kill -9 sends EOF at once; after a power loss the peer hears of it when the machine is
-    back, or gives up."""
+    """A peer gets EOF after a kill. A power loss sends none, but a restart ends the stream."""
     kernel, one, two = _pair()
     two.process.crash()
     kernel.run_until(kernel.now_us + US_PER_S // 2)
@@ -304,7 +303,7 @@ def test_a_killed_process_is_heard_of_and_a_dark_machine_is_not() -> None:
 
 
 def test_a_dial_to_nobody_fails() -> None:
-    """A dead process refuses, a paused one lets the dial time out."""
+    """A dial to a dead process is refused, and a dial to a paused process times out."""
     kernel, one, two = _pair()
     two.process.crash()
     one.dial("b")
@@ -319,11 +318,12 @@ def test_a_dial_to_nobody_fails() -> None:
     heard = len(two.heard)
     kernel.run_until(kernel.now_us + US_PER_S)
 
-    assert two.heard[heard:] == ["hello", "end"]  # accepted late, and the dialler has gone
+    # The listener accepts late, after the dialler has closed its end.
+    assert two.heard[heard:] == ["hello", "end"]
 
 
 def test_a_dial_ends_with_the_life_that_made_it() -> None:
-    """A machine that was paused answers late: the process that asked has been started anew."""
+    """A paused listener's late answer does not reach a dialler that has restarted since."""
     kernel, one, two = _pair()
     two.process.pause()
     one.dial("b")
@@ -338,7 +338,7 @@ def test_a_dial_ends_with_the_life_that_made_it() -> None:
 
 
 def test_an_end_that_pauses_reading_gets_everything_later() -> None:
-    """Back pressure delays items and keeps their order."""
+    """An end that pauses reading receives all items and the EOF in order when it resumes."""
     kernel, one, two = _pair()
     assert two.end is not None
     two.end.pause_reading()
@@ -356,7 +356,7 @@ def test_an_end_that_pauses_reading_gets_everything_later() -> None:
 
 
 class _Log:
-    """A log that remembers its transactions."""
+    """A fake log that records the size of each transaction."""
 
     def __init__(self) -> None:
         self.transactions: list[int] = []
@@ -387,7 +387,7 @@ def _reports(done: list[int], number: int) -> Callable[[BaseException | None], N
 
 
 def test_writes_that_wait_share_one_transaction() -> None:
-    """Group commit: what is queued during a write goes to disk together, reported in order."""
+    """Writes that are queued during a transaction commit together and are reported in order."""
     kernel, _, log, writer = _disk(1)
     done: list[int] = []
     for at in range(5):
@@ -399,7 +399,7 @@ def test_writes_that_wait_share_one_transaction() -> None:
 
 
 def test_a_crash_leaves_a_transaction_whole_or_not_at_all() -> None:
-    """Dying during a write leaves either state, and what was queued behind it is lost."""
+    """A crash keeps all or none of the transaction in progress, and loses the queued writes."""
     outcomes = set()
     for seed in range(30):
         kernel, process, log, writer = _disk(seed)
@@ -416,7 +416,7 @@ def test_a_crash_leaves_a_transaction_whole_or_not_at_all() -> None:
 
 
 def test_a_stalled_disk_answers_late_and_a_failed_one_says_so() -> None:
-    """A stall delays the report; an error reaches every write of its transaction."""
+    """A stalled disk delays a write's callback, and a failed disk passes it the error."""
     kernel, _, log, writer = _disk(1)
     errors: list[BaseException | None] = []
     writer.stalled_until_us = US_PER_S

@@ -1,4 +1,4 @@
-"""The fencing checker: legal holds pass, each kind of broken promise is named."""
+"""The fencing checker accepts valid holds and names the rule that each invalid history breaks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EPHEMERAL = 1
 
 
 def _legal() -> Handmade:
-    """Two holds one after the other, each with a guarded write; somebody saw the second."""
+    """Two consecutive holds, each with a guarded write. A third client observes the second hold."""
     made = Handmade()
     made.open_session()
     made.create("/lock")
@@ -37,7 +37,7 @@ def _legal() -> Handmade:
 
 
 def test_legal_holds_pass() -> None:
-    """One after the other, in the order of asking."""
+    """Consecutive holds that are granted in the order of their requests pass."""
     assert fencing.check(_legal().history) == []
 
 
@@ -93,7 +93,7 @@ def _nobody_is_seen(made: Handmade) -> None:
     ],
 )
 def test_a_broken_hold_is_named(spoil: Callable[[Handmade], None], rule: str) -> None:
-    """Each by its rule."""
+    """Each corruption of a valid history is reported under the rule that it breaks."""
     made = _legal()
 
     spoil(made)
@@ -103,7 +103,8 @@ def test_a_broken_hold_is_named(spoil: Callable[[Handmade], None], rule: str) ->
 
 
 def test_clocks_beyond_their_bounds_leave_only_the_token() -> None:
-    """Being alone is promised to nobody whose clock lies; fencing is."""
+    """Acting on a lost hold is not reported if clocks were out of bounds, because mutual exclusion
+    is not guaranteed then."""
     made = _legal()
     _acts_too_late(made)
     made.history.clocks_within_bounds = False

@@ -1,4 +1,7 @@
-"""Disks fill unevenly: writes stop while a majority has space left for deletes, and no earlier."""
+"""When disks fill unevenly, writes stop as soon as a majority lacks space, and no earlier.
+
+At that point the servers still have enough space in reserve for deletes.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +15,11 @@ from tests.sim.plan import Plan
 from tests.sim.tuned import in_force
 
 NOTICED_US: Final = 3 * US_PER_S
-"""A node looks at its disk every 256 ticks, the others hear of it with the next heartbeats."""
+"""Long enough for a node to check its disk (every 256 ticks) and report it in its heartbeats."""
 
 
 def _writes_of_a_second(cluster: Cluster) -> int:
-    """Answered writes, once every node knows how the disks are."""
+    """Wait until all nodes know the state of the disks, then count the writes in one second."""
     kernel = cluster.kernel
     kernel.run_until(kernel.now_us + NOTICED_US)
     before = sum(client.writes_done for client in cluster.clients)
@@ -33,8 +36,8 @@ def _writes_of_a_second(cluster: Cluster) -> int:
 def test_every_node_refuses_writes_before_full_disks_end_the_majority(
     full: int, down: int, goes_on: bool
 ) -> None:
-    """A client of the leader, whose disk has space, is refused as well; it goes on when the others
-    have space again."""
+    """Without a majority that is up and has space, even a leader with space refuses writes. Writes
+    resume when space is freed."""
     plan = Plan(1, clients=6, library_every=0, programs=("register",), think_ms=300)
     cluster = Cluster(plan)
     with in_force(plan):

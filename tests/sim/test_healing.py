@@ -1,4 +1,4 @@
-"""Which majority is healed first: one that can go on by itself, whatever was done to the others."""
+"""Tests of the choice of the majority that is healed first, which must be able to work alone."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ def _cluster(nodes: int, core: int) -> Cluster:
 
 
 def test_a_bare_majority_will_do() -> None:
-    """All machines are as good as each other: no more than a majority is taken, not always the
-    same."""
+    """If all servers are intact, the chosen set is a bare majority that varies with the plan."""
     cores = set()
     for number in range(8):
         cluster = _cluster(3, number)
@@ -31,7 +30,7 @@ def test_a_bare_majority_will_do() -> None:
 
 
 def test_a_lost_disk_does_not_count() -> None:
-    """With one of three disks gone the other two are the only majority."""
+    """If one of three disks is wiped, the chosen set includes both other servers."""
     for number in range(6):
         cluster = _cluster(3, number)
         cluster.members[2].wipe()
@@ -40,7 +39,7 @@ def test_a_lost_disk_does_not_count() -> None:
 
 
 def test_who_lacks_committed_entries_cannot_lead_the_core() -> None:
-    """Two of three disks gone: no smaller set than all machines can promise anything."""
+    """If two of three disks are wiped, no subset can make progress, so all servers are chosen."""
     cluster = _cluster(3, 0)
     cluster.members[1].wipe()
     cluster.members[2].wipe()
@@ -49,7 +48,7 @@ def test_who_lacks_committed_entries_cannot_lead_the_core() -> None:
 
 
 def test_the_others_are_out_of_reach() -> None:
-    """Down, or cut off from everybody in both directions."""
+    """Each server outside the chosen majority is down, or cut off from it in both directions."""
     cluster = _cluster(5, 3)
     core = choose_core(cluster)
     banish(cluster, core)
@@ -63,7 +62,7 @@ def test_the_others_are_out_of_reach() -> None:
 
 
 def test_a_leader_deposed_in_peace_is_noticed() -> None:
-    """The control of ``healthy-leaders-stay``: somebody wakes the leader as if it had slept."""
+    """``healthy-leaders-stay`` fails if a spurious stall makes a healthy leader step down."""
     cluster = _cluster(3, 0)
     settled = Settled(cluster)
     settled.check()

@@ -1,4 +1,4 @@
-"""Exactly once through a thousand kills: no increment is lost, none is counted twice."""
+"""Writes take effect exactly once across about a thousand server kills."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ LIMIT_US: Final = 600 * US_PER_S
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_a_counter_is_exact_through_kills(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Three clients add to one counter while nodes are killed between commit and apply, between
-    apply and reply, in log writes, around snapshots and at start: it ends at exactly the number
-    of increments that were made."""
-    monkeypatch.setattr(library, "HASTY", 0.0)  # nobody gives up before the answer
+    """A counter that three clients increment ends at exactly the number of increments, although
+    nodes are killed between commit and apply, between apply and reply, during log writes, around
+    snapshots and at startup."""
+    monkeypatch.setattr(library, "HASTY", 0.0)  # Every client waits for its reply.
     plan = Plan(seed, clients=4, depth=1, keys=1, think_ms=40, knobs=Knobs(log_entries_kept=20))
     plan.programs = ("counter", "counter", "counter", "sequence")
     plan.session_timeout_ms, plan.patience_ms = 60_000, 2_000

@@ -18,7 +18,7 @@ sim = contenders.sim
 
 @contextlib.asynccontextmanager
 async def holding(lock, app):
-    """Yields the hold, or None if the call was cancelled."""
+    """Yield the hold, or None if acquiring it timed out."""
     try:
         hold = await lock.acquire(timeout_s(app))
     except OperationTimeoutError:
@@ -32,7 +32,7 @@ async def holding(lock, app):
 
 
 def test_a_writer_holds_alone(sim):
-    """Its token also orders it against every other holder."""
+    """Readers share the lock, but a writer holds it alone. Conflicting holds get rising tokens."""
     holds, writers, sharing = [], [], set()
 
     async def turn(client, app):
@@ -52,7 +52,7 @@ def test_a_writer_holds_alone(sim):
 
 
 def test_a_semaphore_admits_its_permits_and_no_more(sim):
-    """Every hold has its own token."""
+    """A semaphore with two permits admits two holders and no more, each with its own token."""
     holds, sharing = [], set()
 
     async def turn(client, app):
@@ -69,7 +69,7 @@ def test_a_semaphore_admits_its_permits_and_no_more(sim):
 
 
 def test_multi_locks_exclude_each_other_without_deadlock(sim):
-    """Any two of three paths overlap, and they are named in random order."""
+    """Clients that lock two of three paths in random order neither share a path nor deadlock."""
     paths, holds = ["/m/a", "/m/a/nested", "/m/b"], []
 
     async def turn(client, app):
@@ -85,7 +85,7 @@ def test_multi_locks_exclude_each_other_without_deadlock(sim):
 
 
 def test_handover_elects_the_named_candidate_and_never_two(sim):
-    """Another candidate follows only if the named one lost its session."""
+    """A handover elects the named candidate if its session lives, and terms never overlap."""
     terms, handovers, clients = [], [], {}
 
     async def turn(client, app):

@@ -1,4 +1,4 @@
-"""The reference model's rules that no other test of the checkers touches: who may do what."""
+"""Tests of the reference model's ACL and paging rules, which the checkers' tests do not cover."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _restricted(acl: object) -> Handmade:
     ],
 )
 def test_an_acl_decides_who_may_write(number: int, arguments: tuple[object, ...]) -> None:
-    """What only Ann may do is refused to others; that of the parent decides on its children."""
+    """Only an identity in a znode's ACL may change the znode or create and delete its children."""
     made = _restricted(OWN)
 
     assert made.write("any", number, *arguments).code == NO_AUTH
@@ -50,7 +50,7 @@ def test_an_acl_decides_who_may_write(number: int, arguments: tuple[object, ...]
 
 @pytest.mark.parametrize("kind", ["get", "exists", "children"])
 def test_an_acl_decides_who_may_read(kind: str) -> None:
-    """Refused without READ, answered with it."""
+    """``get``, ``exists`` and ``children`` succeed only with READ permission."""
     made = _restricted(OWN)
 
     assert made.model.tree.read(kind, "/r")[0] == NO_AUTH
@@ -58,7 +58,7 @@ def test_an_acl_decides_who_may_read(kind: str) -> None:
 
 
 def test_conditions_of_a_transaction_need_to_read() -> None:
-    """Otherwise they would tell what may not be read."""
+    """A transaction's conditions need READ permission, because their results reveal the znode."""
     made = _restricted(OWN)
     for condition in ((CHECK, "/r", -1), (COMPARE, "/r", "version", "=", 0)):
         refused = made.multi(condition)
@@ -67,7 +67,7 @@ def test_conditions_of_a_transaction_need_to_read() -> None:
 
 
 def test_whoever_may_read_need_not_be_able_to_write() -> None:
-    """Permissions are apart."""
+    """READ permission does not allow a write."""
     made = _restricted(READ_ONLY)
 
     assert made.get("/r").code == OK
@@ -75,7 +75,7 @@ def test_whoever_may_read_need_not_be_able_to_write() -> None:
 
 
 def test_changes_say_whom_they_are_hidden_from() -> None:
-    """Watchers that have proven nothing hear of what they may read."""
+    """A change is marked as hidden exactly if an unauthenticated watcher may not read its znode."""
     made = _restricted(OWN)
     assert [change.hidden for change in made.model.tree.changes] == [True]
     made.who = ANN
@@ -86,7 +86,7 @@ def test_changes_say_whom_they_are_hidden_from() -> None:
 
 
 def test_a_listing_in_pages() -> None:
-    """Names behind the one given, and whether there are more."""
+    """A page lists the children after the given name and says whether more follow."""
     made = _restricted(WORLD)
     for name in "abc":
         made.create(f"/r/{name}")

@@ -1,4 +1,4 @@
-"""The reference model's rules for what the service keeps below /zookeeper, and counting by it."""
+"""Tests of the model's quotas and membership under /zookeeper, and of the ``counts`` checker."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STATS: Final = f"{QUOTA}/p/zookeeper_stats"
 
 
 def _limited(limits: bytes) -> Handmade:
-    """/p and /p/a, of three bytes together, under a quota."""
+    """A history in which /p has a quota, and /p and /p/a hold three bytes together."""
     made = Handmade()
     made.open_session()
     made.create("/p", b"0")
@@ -34,7 +34,8 @@ def _stats(made: Handmade) -> bytes:
 
 
 def test_a_subtree_is_counted_when_its_count_begins_and_from_then_on() -> None:
-    """Nodes and bytes; without a version or a revision."""
+    """A quota's stats znode counts the existing znodes and bytes and follows later writes, without
+    its version changing."""
     made = _limited(b"count=9,bytes=99")
     assert _stats(made) == b"count=2,bytes=3"
 
@@ -62,7 +63,8 @@ def test_a_subtree_is_counted_when_its_count_begins_and_from_then_on() -> None:
 def test_a_hard_limit_refuses_what_leaves_more(
     limits: bytes, writes: tuple[object, ...], code: int
 ) -> None:
-    """Only of what is limited, and only if the write changes it."""
+    """A hard limit refuses a write only if the write changes the limited quantity and leaves it
+    above the limit. Soft limits and deletes never cause a refusal."""
     made = _limited(limits)
     made.create("/q")
     number, *arguments = writes
@@ -71,7 +73,7 @@ def test_a_hard_limit_refuses_what_leaves_more(
 
 
 def test_the_innermost_quota_counts() -> None:
-    """What is inside of another is not the outer one's."""
+    """Where quotas are nested, only the innermost one applies to a write."""
     made = _limited(b"countHardLimit=2")
     made.create(f"{QUOTA}/p/a")
     made.create(f"{QUOTA}/p/a/zookeeper_limits", b"countHardLimit=9")
@@ -81,7 +83,7 @@ def test_the_innermost_quota_counts() -> None:
 
 
 def test_a_transaction_that_fails_is_not_counted() -> None:
-    """The counts are as they were."""
+    """A failed transaction leaves a quota's counts unchanged."""
     made = _limited(b"count=9")
     parts = ((CREATE, "/p/b", b"1", WORLD, 0, 0), (DELETE, "/missing", -1))
 
@@ -90,7 +92,7 @@ def test_a_transaction_that_fails_is_not_counted() -> None:
 
 
 def _membership(*members: tuple[int, int, str, str]) -> bytes:
-    """As an entry has it: (id, role, peer, client) of each."""
+    """Encode a membership entry from (id, role, peer address, client address) tuples."""
     parts = [struct.pack(">BHH", 1, len(members), 0)]
     for node, role, *addresses in members:
         parts.append(struct.pack(">QQB", node, 7, role))
@@ -99,7 +101,7 @@ def _membership(*members: tuple[int, int, str, str]) -> bytes:
 
 
 def test_a_membership_is_published_by_its_addresses() -> None:
-    """Voters and others by ZooKeeper's names; nothing unless all can be dialled."""
+    """Members are published as participants and observers if all have usable addresses."""
     voter, learner = (1, 0, "n1:7000", "n1:1"), (2, 1, "n2:7000", "n2:1")
 
     assert published(_membership(voter, learner)) == (
@@ -110,7 +112,8 @@ def test_a_membership_is_published_by_its_addresses() -> None:
 
 
 def test_the_published_membership_changes_when_it_reads_otherwise() -> None:
-    """With the revision of the change, as any other change of data; then with none at all."""
+    """/zookeeper/config is rewritten only when the published members change. It then gets a new
+    version and revision, and becomes empty if an address is unusable."""
     model = Model()
     one = _membership((1, 0, "n1:7000", "n1:1"))
 
@@ -125,7 +128,7 @@ def test_the_published_membership_changes_when_it_reads_otherwise() -> None:
 
 
 def test_a_wrong_count_is_named() -> None:
-    """Of nodes or of ephemerals, at any revision."""
+    """The ``counts`` checker accepts correct counts at any revision and reports a wrong one."""
     made = Handmade()
     made.open_session()
     made.create("/a")

@@ -1,4 +1,4 @@
-"""Watches of ZooKeeper's kind: what a correct service fires passes, the rest is named."""
+"""The checker of ZooKeeper-style watches accepts correct events and names each broken rule."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from tests.sim.handmade import Handmade
 from tests.sim.history import Asked, Fired, Replied, Transcript
 
 READ = 99
-"""Xid of a read that arms nothing."""
+"""The xid of a read that sets no watch."""
 
 
 def _log() -> Handmade:
-    """2: /t; 3: /t/a; 4, 5: /t/a set; 6: /t/b; 7: /t/a deleted; 8: /x."""
+    """Revisions 2 and 3 create /t and /t/a, 4 and 5 set /t/a, 6 creates /t/b, 7 deletes /t/a, and 8
+    creates /x."""
     made = Handmade()
     made.open_session()
     made.create("/t")
@@ -37,7 +38,7 @@ def _items(made: Handmade, *items: Any) -> list[Any]:
 
 
 def _armed(made: Handmade) -> list[Any]:
-    """Data, exist and child watches, each fired once, and armed again or not."""
+    """A transcript in which data, exist and child watches fire once, and /t/a is watched again."""
     return _items(
         made,
         Asked(1, "get", "/t/a"),
@@ -60,7 +61,8 @@ def _armed(made: Handmade) -> list[Any]:
 
 
 def _standing(made: Handmade) -> list[Any]:
-    """A persistent watch on /t and a recursive one, as two connections have them."""
+    """Record a persistent and a recursive watch on /t, each on its own connection. Return the
+    transcript of the recursive one."""
     _items(
         made,
         Asked(1, "add_watch", "/t", 1),
@@ -83,7 +85,7 @@ def _standing(made: Handmade) -> list[Any]:
 
 
 def _set_again(made: Handmade) -> list[Any]:
-    """A client that had heard everything up to 5 comes back at 8."""
+    """A transcript of a client that has seen revision 5 and restores its watches at revision 8."""
     armed = (
         ("data", "/t/a"),
         ("data", "/t/b"),
@@ -108,7 +110,7 @@ def _set_again(made: Handmade) -> list[Any]:
 
 @pytest.mark.parametrize("told", [_armed, _standing, _set_again])
 def test_what_a_correct_service_fires_passes(told: Callable[[Handmade], list[Any]]) -> None:
-    """One-shot watches, standing ones, and all of them set again."""
+    """Correct events of one-shot, persistent and restored watches pass."""
     made = _log()
     told(made)
 
@@ -116,7 +118,7 @@ def test_what_a_correct_service_fires_passes(told: Callable[[Handmade], list[Any
 
 
 def test_a_watch_that_was_not_armed_cannot_be_missed() -> None:
-    """A refused read arms nothing, except that of a node that does not exist yet."""
+    """A ``get`` of a missing znode sets no watch, so no event is expected when it is created."""
     made = _log()
     _items(made, Asked(1, "get", "/x"), Replied(1, NO_NODE, 3), Replied(READ, 0, 8))
 
@@ -152,7 +154,7 @@ def _of_another_revision(items: list[Any]) -> None:
 
 
 def _told_twice_of_the_end(items: list[Any]) -> None:
-    """Its node and its list of children were watched: one event says both."""
+    """Repeat the deletion event. A single event must serve both the data and the child watch."""
     items.insert(14, Fired(DELETED, "/t/a", 7))
 
 
@@ -170,7 +172,7 @@ def _told_twice_of_the_end(items: list[Any]) -> None:
     ],
 )
 def test_a_false_one_shot_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each way to fire wrongly."""
+    """Each repeated, missing, late or invented event of a one-shot watch is reported."""
     made = _log()
 
     spoil(_armed(made))
@@ -210,7 +212,7 @@ def _hears_of_children(items: list[Any]) -> None:
     ],
 )
 def test_a_false_standing_watch_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each way in which a watch that stays may fail to."""
+    """Each missing, late, repeated or unwanted event of a recursive watch is reported."""
     made = _log()
 
     spoil(_standing(made))
@@ -232,7 +234,7 @@ def test_a_false_standing_watch_is_named(spoil: Callable[[list[Any]], None], rul
     ],
 )
 def test_watches_set_again_wrongly_are_named(spoil: Callable[[list[Any]], None]) -> None:
-    """What was missed, and what did not happen."""
+    """A restored watch is reported if it omits a missed change or fires without a change."""
     made = _log()
 
     spoil(_set_again(made))
@@ -242,7 +244,7 @@ def test_watches_set_again_wrongly_are_named(spoil: Callable[[list[Any]], None])
 
 
 def test_a_watch_set_again_and_forgotten_is_named() -> None:
-    """What did not fire at once is armed."""
+    """A restored watch that does not fire immediately must fire for the next change."""
     made = _log()
     items = _items(made, Asked(-8, "set_watches", since=3, armed=(("data", "/t/a"),)))
     items += [Replied(-8, 0, 3), Replied(READ, 0, 8)]
@@ -252,11 +254,12 @@ def test_a_watch_set_again_and_forgotten_is_named() -> None:
 
 
 CHILD, NODE, ANY, STANDING = 1, 2, 3, 4
-"""Kinds of watch, as one asks for them."""
+"""The watcher types of ``checkWatches`` and ``removeWatches``."""
 
 
 def _taken_back(made: Handmade) -> list[Any]:
-    """A data watch that is asked for and taken back, beside a child watch and a standing one."""
+    """A transcript that checks and removes a data watch and removes a persistent watch, while a
+    child watch stays armed."""
     return _items(
         made,
         Asked(1, "get", "/t/a"),
@@ -281,7 +284,7 @@ def _taken_back(made: Handmade) -> list[Any]:
 
 
 def test_watches_taken_back_are_silent() -> None:
-    """Neither an event nor the lack of one is wrong."""
+    """No event is expected from a watch after it has been removed."""
     made = _log()
     _taken_back(made)
 
@@ -300,7 +303,7 @@ def test_watches_taken_back_are_silent() -> None:
     ],
 )
 def test_a_false_answer_about_watches_is_named(position: int, item: Any, rule: str) -> None:
-    """Said to be there or not, fired after it was taken back."""
+    """A wrong reply about whether a watch exists, or an event after its removal, is reported."""
     made = _log()
     items = _taken_back(made)
 
@@ -314,7 +317,7 @@ def test_a_false_answer_about_watches_is_named(position: int, item: Any, rule: s
 
 
 def test_what_nobody_created_is_there() -> None:
-    """A watch on a node of the service's own is set again without an event."""
+    """Restoring a watch on / or /zookeeper fires no event, although no log entry created them."""
     made = _log()
     _items(
         made,

@@ -1,4 +1,4 @@
-"""Plans: data that goes to JSON and back, drawn so that every kind of fault has its turn."""
+"""Plans survive serialization, and their generator covers every fault and setting."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ DELAYS_TO_BE_SERVED: Final = 10
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
 def test_a_plan_goes_to_json_and_back(seed: int) -> None:
-    """Nothing is lost, and what is missing has its default."""
+    """A plan is unchanged by a round trip through JSON, and missing fields get their defaults."""
     plan = draw(seed)
 
     assert from_json(to_json(plan)) == plan
@@ -55,13 +55,14 @@ def test_a_plan_goes_to_json_and_back(seed: int) -> None:
     ],
 )
 def test_what_no_plan_has_is_refused(data: dict[str, object]) -> None:
-    """A file from another version fails by name instead of running as something else."""
+    """A plan with an unknown field, fault, phase or setting is refused instead of being misread."""
     with pytest.raises(ValueError, match="no"):
         from_json(json.dumps(data))
 
 
 def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
-    """No name without an act, none that swarm selection leaves out."""
+    """Every fault and phase has an implementation, and the seeds draw every role and every fault
+    and phase that is not reserved for directed plans."""
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
     assert set(TABLE) == {*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS}
@@ -72,7 +73,7 @@ def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
 
 
 def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
-    """Limits are met, and so is what happens without meeting them."""
+    """Each setting is lowered in some plans and keeps its default in others."""
     drawn = [draw(seed).knobs for seed in SEEDS]
 
     for name in (*TINY, *LARGE):
@@ -82,7 +83,8 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
 
 
 def test_what_few_runs_have_changes_nothing_else() -> None:
-    """It is drawn apart: a plan without it is the usual one of its seed."""
+    """The extra programs and faults of some plans are added to the seed's usual plan, whose own
+    programs stay the same."""
     more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
@@ -95,7 +97,8 @@ def test_what_few_runs_have_changes_nothing_else() -> None:
 
 
 def test_most_plans_test_the_current_level() -> None:
-    """They have its workloads, its lowered thresholds and an observer. Some start at level 1."""
+    """Most plans start at the current feature level with its workloads and lowered thresholds, and
+    most have an observer. Some start at level 1."""
     plans = [draw(seed) for seed in SEEDS]
     current = [plan for plan in plans if plan.level == FEATURE_LEVEL]
     half = len(plans) // 2
@@ -109,7 +112,7 @@ def test_most_plans_test_the_current_level() -> None:
 
 
 def test_most_clients_wait_until_they_can_have_been_served() -> None:
-    """Those that leave too early reconnect all the time: a few runs shall be like that."""
+    """A few plans, but under a fifth, have clients that may leave a server before it can reply."""
     plans = [draw(seed) for seed in SEEDS]
     hasty = [
         plan
@@ -122,20 +125,20 @@ def test_most_clients_wait_until_they_can_have_been_served() -> None:
 
 @given(number(5, 9), number(100, 100_000))
 def test_numbers_by_digits_are_in_their_range(narrow: int, wide: int) -> None:
-    """Both ends included."""
+    """The ``number`` strategy stays within its bounds, both of which are inclusive."""
     assert 5 <= narrow <= 9
     assert 100 <= wide <= 100_000
 
 
 def test_numbers_by_digits_shrink_to_the_least_and_reach_the_greatest() -> None:
-    """As integers do."""
+    """The ``number`` strategy shrinks towards its lower bound and can reach its upper bound."""
     assert find(number(5, 9), lambda value: value > 0) == 5
     assert find(number(5, 9), lambda value: value == 9) == 9
     assert find(number(100, 100_000), lambda value: value > 300) in range(301, 400)
 
 
 def test_a_fault_is_a_value() -> None:
-    """It can be compared and dropped from a list: shrinking relies on it."""
+    """Faults compare and hash by value, which shrinking relies on to remove them from a plan."""
     one, other = Fault(1, "kill", pick=3), Fault(1, "kill", pick=3)
 
     assert one == other

@@ -20,9 +20,9 @@ SMALL: Final[dict[str, Any]] = {
     "fault_ms": 5_000,
 }
 CUT_OFF_MS: Final = 4_500
-"""Long enough for a node to give its quorum up, and for clients to find it so."""
+"""Long enough for an isolated node to notice that it has no quorum, and for clients to see it."""
 ONE, ALL = 1, 0
-"""Picks: only the machine that is named gets the next version, or every one in turn."""
+"""Values of ``pick`` with which an upgrade applies to the named server, or to all in turn."""
 PLANS: Final[dict[str, dict[str, Any]]] = {
     "read without a quorum": {
         "seed": 1,
@@ -86,21 +86,21 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
         "fault_ms": 7_000,
         "faults": (
             Fault(300, "upgrade", "n3", pick=ONE),
-            Fault(900, "wipe", "n3"),  # it gets a snapshot of the version before
+            Fault(900, "wipe", "n3"),  # It receives a snapshot from the older version.
             Fault(2_000, "upgrade", length_ms=600, pick=ALL),
             Fault(4_500, "kill", "leader"),
-            Fault(5_200, "wipe", "follower"),  # and this one a snapshot of both
+            Fault(5_200, "wipe", "follower"),  # It receives a snapshot with both row widths.
             Fault(6_200, "power-all"),
         ),
     },
 }
-"""By the situation that each is about."""
+"""The plans, by the name of the situation that each must reach."""
 
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("situation", list(PLANS))
 def test_a_plan_about_one_thing_comes_by_it_and_holds(situation: str) -> None:
-    """All invariants and checkers, and the thing itself."""
+    """Each plan reaches its situation and violates no invariant or checker's rule."""
     result = run_plan(Plan(**{**SMALL, **PLANS[situation]}))
 
     assert not result.problems, keeping.report(result)

@@ -1,4 +1,4 @@
-"""The witness checker accepts legal histories and names what is wrong with each illegal one."""
+"""The ``revision_order`` checker accepts valid histories and names each broken rule."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def _of_kind(made: Handmade, kind: str) -> list[Op]:
 
 
 def test_a_legal_history_passes() -> None:
-    """Writes, refused writes and reads in the claimed order raise nothing."""
+    """A history of writes, refused writes and reads that follow their revisions passes."""
     assert revision_order.check(_legal().history) == []
 
 
 def test_the_tree_that_the_log_makes_passes() -> None:
-    """What nodes hold in the end, down to those that the service keeps for itself."""
+    """A final tree that equals the model's, including the reserved znodes, passes."""
     made = _legal()
     made.history.final_tree = {p: (n.data, n.stat()) for p, n in made.model.tree.nodes.items()}
 
@@ -54,7 +54,7 @@ def test_an_unknown_outcome_may_have_happened_or_not() -> None:
 
 def _lose_acknowledged(made: Handmade) -> None:
     made.history.log.pop()
-    del made.history.ops[-2:]  # the reads that saw it
+    del made.history.ops[-2:]  # Remove the reads that follow the lost write.
 
 
 def _stale_read(made: Handmade) -> None:
@@ -78,7 +78,7 @@ def _found_missing(made: Handmade) -> None:
 
 
 def _applied_twice(made: Handmade) -> None:
-    """A retried set that took effect under two sequence numbers of the log."""
+    """Make a retried set take effect again under a second sequence number."""
     made.history.log.append(
         entry(made.model.index + 1, (SET, made.session, 1, made.seq + 1, 0, None, "/r", b"2", -1))
     )
@@ -105,7 +105,7 @@ def _phantom(made: Handmade) -> None:
 
 
 def _reordered_in_real_time(made: Handmade) -> None:
-    """The second set completes before the first is invoked, yet comes later in the log."""
+    """Make a set complete before another is invoked, although it comes later in the log."""
     first, second = _of_kind(made, "set")[0], _of_kind(made, "set")[2]
     first.invoke_us, first.complete_us = second.complete_us + 10, second.complete_us + 20
 
@@ -134,7 +134,7 @@ def _state_has_more(made: Handmade) -> None:
 
 
 def _session_goes_back(made: Handmade) -> None:
-    """The same session reads an older revision after a newer one."""
+    """Make a session read an older revision after a newer one."""
     early, late = _of_kind(made, "get")[:2]
     for op in made.history.ops:
         op.session = made.session
@@ -143,7 +143,7 @@ def _session_goes_back(made: Handmade) -> None:
 
 
 def _asked_for_the_other_way_round(made: Handmade) -> None:
-    """What was sent again was sent in another order."""
+    """Make two resent writes take effect in the opposite order to that of their requests."""
     ops = made.history.ops
     first, second = _of_kind(made, "set")[:2]
     one, two = ops.index(first), ops.index(second)
@@ -175,7 +175,7 @@ def _asked_for_the_other_way_round(made: Handmade) -> None:
     ],
 )
 def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem: str) -> None:
-    """Each way to be wrong is found and called by its name."""
+    """Each corruption of a valid history is reported under the rule that it breaks."""
     made = _legal()
 
     spoil(made)
@@ -187,7 +187,7 @@ def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem:
 
 
 def test_a_write_of_a_dead_generation_has_no_effect() -> None:
-    """The model itself ignores duplicates, gaps, old generations and ended sessions."""
+    """The model does not execute a duplicate, a write after a gap, or one of an old generation."""
     made = _legal()
     session, index = made.session, made.model.index
     for seq, generation in ((made.seq, 1), (made.seq + 5, 1), (made.seq + 1, 0)):
@@ -201,7 +201,7 @@ def test_a_write_of_a_dead_generation_has_no_effect() -> None:
 
 
 def _unnumbered() -> Handmade:
-    """A client of ZooKeeper's: three sets, the second one's answer was lost."""
+    """A ZooKeeper client's history of three sets, in which the second reply was lost."""
     made = Handmade()
     session = made.open_session()
     made.history.sessions[session] = SessionLife(session, 10_000, is_numbered=False)
@@ -216,7 +216,8 @@ def _unnumbered() -> Handmade:
 
 
 def test_writes_without_numbers_are_found_by_their_position() -> None:
-    """Where the answer was lost, by what was asked for; it need not have happened."""
+    """An unanswered write without a sequence number is matched by its arguments, and may also be
+    absent from the log."""
     made = _unnumbered()
     assert revision_order.check(made.history) == []
     made.history.ops.insert(
@@ -254,7 +255,7 @@ def _position_of_nobody(made: Handmade) -> None:
 def test_false_writes_without_numbers_are_named(
     spoil: Callable[[Handmade], None], problem: str
 ) -> None:
-    """Lost, garbled or invented."""
+    """A lost, altered or invented write is reported even without sequence numbers."""
     made = _unnumbered()
 
     spoil(made)

@@ -1,4 +1,4 @@
-"""The runner itself: names of findings, files of plans, shrinking, sums, comparing traces."""
+"""Tests of the simulator's tools: failure names, plan files, shrinking, statistics and ledgers."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _fails_if(condition: Callable[[Plan], bool], name: str = "commit-monotonic")
 
 
 def test_findings_have_stable_names() -> None:
-    """Invariants, rules of checkers and progress: without numbers and nodes."""
+    """A failure's name is its invariant, its rule or ``progress``, without details of the run."""
     problems = [
         "InvariantViolation: one-vote-per-term: n1 voted for 2 and 3 in term 7",
         "revision_order/real-time: c1 …",
@@ -49,7 +49,7 @@ def test_findings_have_stable_names() -> None:
 
 
 def test_an_exception_is_known_by_its_location() -> None:
-    """It counts as no named finding, and two of the same place are one."""
+    """An unexpected exception has no rule name, so its type and location identify the failure."""
     problems = ["KeyError: 17", "at node.py:12", "at driver.py:40"]
 
     assert names_in(problems) == ()
@@ -57,7 +57,7 @@ def test_an_exception_is_known_by_its_location() -> None:
 
 
 def test_shrinking_keeps_only_what_matters() -> None:
-    """Two of thirty faults cause the failure: they remain, and all else is plain."""
+    """Shrinking keeps the two of thirty faults that cause a failure and simplifies the rest."""
     plan = replace(draw(5), faults=KILLS, clients=6)
     wanted = {700, 2_100}
     shrinker = _fails_if(lambda it: wanted <= {fault.at_ms for fault in it.faults})
@@ -71,7 +71,7 @@ def test_shrinking_keeps_only_what_matters() -> None:
 
 
 def test_shrinking_keeps_the_knob_that_matters() -> None:
-    """Parts of a group of fields are made plain one by one."""
+    """Shrinking resets settings one by one and keeps the one that the failure needs."""
     plan = draw(5)
     plan.knobs.max_inflight, plan.knobs.promotion_lag = 1, 20
 
@@ -81,7 +81,7 @@ def test_shrinking_keeps_the_knob_that_matters() -> None:
 
 
 def test_shrinking_does_not_slip_to_another_failure() -> None:
-    """A smaller plan that fails of something else is not the same finding."""
+    """Shrinking rejects a smaller plan that violates a different rule."""
 
     def run(plan: Plan) -> Result:
         name = "log-matching" if len(plan.faults) > 20 else "term-monotonic"
@@ -93,13 +93,13 @@ def test_shrinking_does_not_slip_to_another_failure() -> None:
 
 
 def test_what_holds_is_not_shrunk() -> None:
-    """There is nothing to look for."""
+    """Shrinking a plan that does not fail raises ValueError."""
     with pytest.raises(ValueError, match="does not fail"):
         _fails_if(lambda _plan: False).shrink(Plan(1))
 
 
 def test_shrinking_ends_with_its_budget() -> None:
-    """The best so far is the answer."""
+    """When its budget of runs is spent, shrinking returns the smallest plan found so far."""
     shrinker = Shrinker(lambda plan: Result(plan, ["Stuck: …"]), runs_max=5)
 
     assert shrinker.shrink(draw(5)) != draw(5)
@@ -107,7 +107,7 @@ def test_shrinking_ends_with_its_budget() -> None:
 
 
 def test_a_kept_plan_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The file of a failure has the form of a regression file."""
+    """A failed plan is saved with its finding, in a file that loads like a regression file."""
     monkeypatch.setattr(keeping, "FAILED", tmp_path / "failed")
     plan = replace(draw(7), faults=KILLS)
 
@@ -118,7 +118,7 @@ def test_a_kept_plan_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 
 def test_a_plan_alone_is_a_file_of_plans(tmp_path: Path) -> None:
-    """As Hypothesis prints it."""
+    """A file that holds a bare plan loads as a list of one plan."""
     path = tmp_path / "plan.json"
     path.write_text(json.dumps(to_dict(draw(3))))
 
@@ -127,7 +127,7 @@ def test_a_plan_alone_is_a_file_of_plans(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["[]", "1", '{"plans": [{"no-such-field": 1}]}', "{"])
 def test_a_bad_file_is_refused(tmp_path: Path, text: str) -> None:
-    """With a ValueError, which the command shows."""
+    """A malformed plan file raises ValueError, whose message the command prints."""
     path = tmp_path / "plan.json"
     path.write_text(text)
 
@@ -136,7 +136,7 @@ def test_a_bad_file_is_refused(tmp_path: Path, text: str) -> None:
 
 
 def test_a_failure_of_a_drawn_plan_needs_its_seed_only() -> None:
-    """One command reproduces it."""
+    """The failure report of an unmodified plan ends with the command that replays its seed."""
     report = keeping.report(Result(draw(9), ["Stuck: …"]))
 
     assert report.endswith("python -m tests.sim --seed 9 --trace")
@@ -145,7 +145,7 @@ def test_a_failure_of_a_drawn_plan_needs_its_seed_only() -> None:
 def test_a_failure_of_another_plan_names_its_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The plan is written first."""
+    """A modified plan that fails is saved, and the report says how to replay the file."""
     monkeypatch.setattr(keeping, "FAILED", tmp_path)
 
     report = keeping.report(Result(replace(draw(9), clients=99), ["Stuck: …"]))
@@ -155,7 +155,7 @@ def test_a_failure_of_another_plan_names_its_file(
 
 
 def test_sums() -> None:
-    """Runs are counted by what struck them and what they came by, not events."""
+    """The tally sums operations, but counts a fault or situation only once for each run."""
     tally = Tally()
     tally.add(Result(draw(1), simulated_s=30, cpu_s=0.5, acknowledged=150, faults={"kill": 3}))
     tally.add(
@@ -171,7 +171,7 @@ def test_sums() -> None:
 
 
 def test_another_trace_is_noticed() -> None:
-    """Also one that is missing."""
+    """The determinism check reports each seed whose trace hash differs or is missing."""
     assert differing({1: "a", 2: "b"}, {1: "a", 2: "c", 3: "d"}) == [2, 3]
 
 
@@ -181,13 +181,13 @@ def _turn_in_circles() -> None:
 
 
 def test_a_run_without_end_is_ended() -> None:
-    """By its worker."""
+    """An infinite loop is interrupted with ``Endless`` when it reaches the CPU limit."""
     with pytest.raises(Endless), limited(1):
         _turn_in_circles()
 
 
 def test_a_run_that_gets_no_cpu_has_not_ended() -> None:
-    """A busy machine is no finding: what counts is its own time, not the wall's."""
+    """The limit counts CPU time, not wall time, so a busy machine cannot fail a run."""
     wall = signal.getitimer(signal.ITIMER_REAL)[1], signal.getsignal(signal.SIGALRM)
     with limited(1):
         assert signal.getitimer(signal.ITIMER_PROF)[0] > 0
@@ -196,7 +196,7 @@ def test_a_run_that_gets_no_cpu_has_not_ended() -> None:
 
 
 def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
-    """Whatever order its blocks have."""
+    """A campaign resumes after the highest seed in its ledger, whatever the order of the blocks."""
     path = tmp_path / "ledger.jsonl"
     blocks = [
         {**Tally().as_dict(), "commit": "a" * 40, "first": at, "last": at + 9} for at in (20, 5)
@@ -211,7 +211,7 @@ def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
 def test_a_block_counts_on_its_own_commit_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever searches has read the commit before and says which it was."""
+    """A block of seeds is recorded only if the commit on which it started is still checked out."""
     path = tmp_path / "new" / "ledger.jsonl"
     monkeypatch.setattr(campaign, "commit", lambda: "a" * 40)
 
@@ -224,7 +224,7 @@ def test_a_block_counts_on_its_own_commit_only(
 
 
 def test_a_ledger_adds_up_by_commit() -> None:
-    """Failures keep the commit on which they were found."""
+    """A ledger's summary gives totals, and lists runs and failed seeds by commit."""
     tally = Tally()
     tally.add(Result(draw(1), simulated_s=3_600, acknowledged=150))
     tally.add(Result(draw(2), ["Stuck: …"], simulated_s=3_600, acknowledged=50))
@@ -238,12 +238,12 @@ def test_a_ledger_adds_up_by_commit() -> None:
 
 
 def test_share_of_lines() -> None:
-    """Over all files together."""
+    """Line coverage is computed over the lines of all files together."""
     assert share_of([Measured("a", 30, [1, 2]), Measured("b", 10, [])]) == 95
 
 
 def test_the_pace_is_reported_but_not_required() -> None:
-    """A slow machine gets the same verdict as a fast one."""
+    """The nightly run reports its speed, but a slow machine gets the same verdict as a fast one."""
     verdicts = []
     for pace in (1, 600):
         night, tally = Night(), Tally()

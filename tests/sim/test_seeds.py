@@ -1,7 +1,7 @@
-"""Whole clusters from usual seeds: every invariant after every event, every checker at the end.
+"""Simulates clusters from fixed seeds, checking invariants after each event and the history last.
 
-A failure prints the command that replays it. A plan that once failed goes to ``regressions/``, with
-what it found. Those run first.
+A failure prints the command that replays it. Plans that have failed are saved in ``regressions/``
+with their findings, and run first.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from tests.sim.run import Result, run_plan
 SEEDS: Final = range(1, 501)
 SEEDS_PER_TEST: Final = 5
 SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
-"""CI has time for only a part of them."""
+"""CI sets the variable because it has time for only some of the seeds."""
 SEEDS_COUNTED: Final = SEEDS_RUN[:100]
-"""Those of CI. They run on the worker that counts their paths, so that none runs twice."""
+"""The seeds whose rare paths are counted. They share a worker, so that their results are reused."""
 COUNTED: Final = pytest.mark.xdist_group("counted-seeds")
 ACKNOWLEDGED_MIN: Final = 100
-"""Operations that each run must bring to an end, whatever its faults: a run in which nothing
+"""The number of operations that each run must complete despite its faults. A run in which nothing
 happens proves nothing."""
 REGRESSIONS: Final = sorted({name for name, _ in keeping.corpus()})
 TWICE: Final = "1-6"
@@ -51,12 +51,12 @@ def _hold(results: list[Result]) -> None:
 @pytest.mark.simulation
 @pytest.mark.parametrize("name", REGRESSIONS)
 def test_a_plan_that_once_failed_holds(name: str) -> None:
-    """What a regression file's plans found stays fixed."""
+    """The plans in each regression file still pass."""
     _hold([run_plan(plan) for plan in keeping.load(keeping.REGRESSIONS / f"{name}.json")])
 
 
 def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
-    """Before everything else in this folder, as far as it was asked for."""
+    """The selected regression plans run before all other tests in this directory."""
     ours = [item for item in request.session.items if item.path.parent == request.path.parent]
 
     others = [item.get_closest_marker("corpus") is None for item in ours]
@@ -73,7 +73,7 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
     ],
 )
 def test_clusters_hold(first: int) -> None:
-    """Under the faults of each seed's plan everything promised holds, and the cluster recovers."""
+    """Under each seed's faults, guarantees hold, operations complete and the cluster recovers."""
     results = [_result_of(seed) for seed in range(first, first + SEEDS_PER_TEST)]
 
     _hold(results)
@@ -83,10 +83,10 @@ def test_clusters_hold(first: int) -> None:
 
 @pytest.mark.simulation
 @pytest.mark.long
-@pytest.mark.timeout(900)  # If it is selected alone, it runs the schedules itself.
+@pytest.mark.timeout(900)  # If selected alone, this test runs the seeds itself.
 @COUNTED
 def test_the_seeds_reach_every_rare_path() -> None:
-    """A path that no schedule reaches is not tested. ``python -m tests.sim`` prints the counts."""
+    """Each rare code path is reached by some seed. ``python -m tests.sim`` prints the counts."""
     runs = Counter(
         name
         for seed in SEEDS_COUNTED
@@ -99,7 +99,8 @@ def test_the_seeds_reach_every_rare_path() -> None:
 
 
 def test_the_compiled_simulator_can_lower_thresholds_and_count() -> None:
-    """A compiled module has its constants and calls built in, so it must stay a source there."""
+    """The modules that ``rare_paths`` patches stay uncompiled in the simulator's build, because
+    compilation binds their constants and calls."""
     tools = tomllib.loads((keeping.ROOT / "pyproject.toml").read_text())["tool"]["coord"]
     compiled = {f"{package}.{it}" for package, names in tools["compiled"].items() for it in names}
     targets = [*(target for _, target, _ in rare_paths.THRESHOLDS), *rare_paths.PROBES.values()]
@@ -113,7 +114,7 @@ def test_the_compiled_simulator_can_lower_thresholds_and_count() -> None:
 
 
 def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
-    """No kind of fault is left to chance: swarm selection reaches each often enough."""
+    """Each kind of fault in ``FAULTS`` appears in the plans of at least a fifth of the seeds."""
     plans = [draw(seed) for seed in SEEDS]
 
     for kind in FAULTS:
@@ -123,7 +124,7 @@ def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
 
 @pytest.mark.simulation
 def test_a_run_is_a_function_of_its_seed() -> None:
-    """Equal trace hashes in separate processes with different hash seeds."""
+    """A seed gives the same trace hash in processes with different ``PYTHONHASHSEED`` values."""
     command = [sys.executable, "-m", "tests.sim.determinism", "--seeds", TWICE, "--workers", "1"]
 
     done = subprocess.run(command, cwd=keeping.ROOT, capture_output=True, text=True, check=False)

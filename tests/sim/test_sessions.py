@@ -1,4 +1,4 @@
-"""The session checker: lives within the contract pass, each broken rule is named."""
+"""The session checker accepts a valid history and names the rule that each invalid one breaks."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EPHEMERAL = 1
 
 
 def _legal() -> Handmade:
-    """A session with an ephemeral, whose client dies, and that is expired in time."""
+    """A history in which a client with an ephemeral znode dies, and its session expires on time."""
     made = Handmade()
     session = made.open_session()
     life = made.history.sessions[session] = SessionLife(session, TIMEOUT_MS, confirmed_us=0)
@@ -96,7 +96,7 @@ def _told_before(made: Handmade) -> None:
 
 
 def _by_a_new_leader(made: Handmade) -> None:
-    """The term began long after the session's last contact, but less than a time-out ago."""
+    """Move the expiry into a term that began less than one timeout earlier."""
     made.history.log.append(replace(made.history.log.pop(), term=2))
     _life(made).confirmed_us = _life(made).hold_until_us = -1
 

@@ -1,6 +1,8 @@
-"""A leader whose disk hangs is succeeded in time, one without space only by one that has some: in
-virtual time, where no busy machine can add to it. ``tests/disk_errors`` hangs the disks of real
-processes, without a clock."""
+"""A leader with a hung disk is replaced in time, but a full one only by a server that has space.
+
+These tests run in virtual time, so a busy machine cannot affect their deadlines.
+``tests/disk_errors`` hangs the disks of real processes without asserting times.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +25,12 @@ from tests.sim.tuned import in_force
 
 USUAL_US: Final = 2 * US_PER_S
 SUCCEEDED_WITHIN_US: Final = 3 * US_PER_S
-"""The promise: 2 s until it steps down, and an election."""
+"""The guaranteed bound: 2 s until the leader steps down, plus an election."""
 STUCK_US: Final = 60 * US_PER_S
 
 
 def _is_succeeded(cluster: Cluster, term: int) -> bool:
-    """A client has been told of a write that a later leader put into the log."""
+    """Whether a client has received the reply to a write that was logged after ``term``."""
     later = next((entry.index for entry in cluster.history.log if entry.term > term), None)
     return later is not None and any(
         op.is_write and op.outcome is Outcome.OK and op.revision > later
@@ -39,7 +41,7 @@ def _is_succeeded(cluster: Cluster, term: int) -> bool:
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(6))
 def test_a_leader_whose_disk_is_stuck_is_succeeded_within_three_seconds(seed: int) -> None:
-    """Another leader acknowledges writes."""
+    """Within three seconds of the leader's disk hanging, a new leader acknowledges a write."""
     plan = Plan(seed, clients=3, library_every=seed % 2, programs=("register",), think_ms=50)
     cluster = Cluster(plan)
     with in_force(plan):
@@ -75,7 +77,8 @@ def _term(cluster: Cluster) -> int:
 def test_sessions_end_in_time_while_no_member_has_space(
     use_up: Callable[[Cluster, pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Members without space do not take turns to lead: each would let every session live on."""
+    """If no member has space, the leader stays and a dead client's session expires on time. Each
+    change of leader would restart the session's timeout."""
     plan, held = Plan(1), f"{programs.EPHEMERALS}/held"
     cluster = Cluster(plan)
     with in_force(plan):

@@ -1,4 +1,4 @@
-"""The watch checker accepts what a correct service tells and names what is wrong with the rest."""
+"""The watch checker accepts correct streams and names the rule that each incorrect one breaks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STREAM = 3
 
 
 def _log() -> Handmade:
-    """/t made at 2, then changes below it at 3 (two of them), 4, 5 and one elsewhere at 6."""
+    """Revision 2 creates /t, 3 to 5 change its children (two at 3), and 6 creates /u."""
     made = Handmade()
     made.open_session()
     made.create("/t")
@@ -34,7 +34,8 @@ def _changes(made: Handmade, revision: int, mode: int = RECURSIVE) -> tuple[Any,
 
 
 def _told(made: Handmade) -> Transcript:
-    """A stream on /t resumed after 2, that has heard all of it, and a read that shows it."""
+    """A transcript of a stream on /t that resumes after revision 2 and receives every change,
+    followed by a read at revision 6."""
     transcript = Transcript("c1")
     transcript.items += [
         Asked(STREAM, "watch", "/t", RECURSIVE, values=True, since=2),
@@ -49,7 +50,7 @@ def _told(made: Handmade) -> Transcript:
 
 
 def _subscribed(made: Handmade) -> Subscription:
-    """What a program heard that began with a listing at 2, and what it read meanwhile."""
+    """A subscription with a listing at revision 2, all later changes, and interleaved reads."""
     told = Subscription("c1", "/t", RECURSIVE, values=True)
     node = made.history.ops[0]
     told.heard = [(2, None), *((at, _changes(made, at)) for at in (3, 4, 5))]
@@ -60,7 +61,7 @@ def _subscribed(made: Handmade) -> Subscription:
 
 
 def test_what_a_correct_service_tells_passes() -> None:
-    """On the wire and through the library, in one part and in several."""
+    """Correct events pass on the wire and through the library, whole or in parts."""
     made = _log()
     items = _told(made).items
     _subscribed(made)
@@ -75,7 +76,7 @@ def test_what_a_correct_service_tells_passes() -> None:
 
 
 def test_a_stream_without_values_hears_no_values() -> None:
-    """Stats stay, data goes."""
+    """A stream that did not ask for values is reported if its events carry them."""
     made = _log()
     items = _told(made).items
     asked = items[0]
@@ -86,7 +87,7 @@ def test_a_stream_without_values_hears_no_values() -> None:
 
 
 def test_what_a_client_has_ended_may_still_tell() -> None:
-    """Messages under way when the client unwatches, and the end of a stream, break no rule."""
+    """Messages that arrive after an unwatch pass, and an ended stream needs no further events."""
     made = _log()
     items = _told(made).items
     items[4:5] = [Asked(STREAM, "unwatch")]
@@ -98,7 +99,8 @@ def test_what_a_client_has_ended_may_still_tell() -> None:
 
 
 def test_a_persistent_stream_hears_its_list_of_children() -> None:
-    """Once for each child that comes or goes, and not their values."""
+    """A persistent stream expects one children event for each child that is created or deleted, and
+    none when a child's value changes."""
     made = _log()
     transcript = Transcript("c1")
     transcript.items += [Asked(STREAM, "watch", "/t", 1, since=2), Replied(STREAM, 0, 6)]
@@ -203,7 +205,7 @@ def _wrong_previous_stat(items: list[Any]) -> None:
     ],
 )
 def test_a_false_stream_is_named(spoil: Callable[[list[Any]], None], rule: str) -> None:
-    """Each way to tell a connection something wrong."""
+    """Each corruption of a connection's messages is reported under the rule that it breaks."""
     made = _log()
     items = _told(made).items
 
@@ -250,7 +252,7 @@ def _listing_of_another_time(told: Subscription) -> None:
     ],
 )
 def test_a_false_subscription_is_named(spoil: Callable[[Subscription], None], rule: str) -> None:
-    """Each way in which the library could hand a program something wrong."""
+    """Each corruption of the library's events and listings is reported under the rule it breaks."""
     made = _log()
     told = _subscribed(made)
 
@@ -261,7 +263,7 @@ def test_a_false_subscription_is_named(spoil: Callable[[Subscription], None], ru
 
 
 def _compacted_after_4(told: Subscription, made: Handmade) -> None:
-    """Resumed after 4, refused, and a read at 6 answered before anything else came."""
+    """Make the resume after revision 4 fail as compacted, with a read at 6 as the next reply."""
     transcript = Transcript("c1")
     transcript.items += [Asked(7, "watch", "/t", RECURSIVE, values=True, since=4)]
     transcript.items += [Replied(7, watches.COMPACTED, 6)]
@@ -271,7 +273,7 @@ def _compacted_after_4(told: Subscription, made: Handmade) -> None:
 
 
 def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None:
-    """What happened meanwhile can be told by nobody; a stream that was not refused owes it."""
+    """A read may show a change without its event only if the resume was refused as compacted."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -282,7 +284,7 @@ def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None
 
 
 def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
-    """If it goes on with events, nothing was lost that would excuse it."""
+    """Compaction excuses a missing event only if the stream continues with a listing."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -292,7 +294,7 @@ def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
 
 
 def test_a_compaction_excuses_nothing_that_was_told_before_it() -> None:
-    """The read precedes an event that the resumed stream had already been told to be past."""
+    """Compaction after revision 4 does not excuse a read that precedes the event of revision 4."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -302,7 +304,7 @@ def test_a_compaction_excuses_nothing_that_was_told_before_it() -> None:
 
 
 def test_nothing_is_lost_after_a_stream_is_established() -> None:
-    """Without a listing, everything applied later than the service said that it listens is owed."""
+    """A stream without a listing must deliver every change applied after it was established."""
     made = _log()
     told = Subscription("c1", "/t", RECURSIVE, values=True)
     told.established_us = made.history.applied_us[3]
@@ -317,7 +319,7 @@ def test_nothing_is_lost_after_a_stream_is_established() -> None:
 
 
 def test_a_change_twice_in_a_transaction_is_told_twice() -> None:
-    """Atomic does not mean merged."""
+    """Two sets of one znode in a transaction are expected as two changes, not merged into one."""
     made = _log()
     made.multi((SET, "/t/a", b"1", -1), (SET, "/t/a", b"2", -1))
     last = made.model.index

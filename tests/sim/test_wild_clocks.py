@@ -1,6 +1,9 @@
-"""Clocks that run at half to twice their pace: far beyond the bound that sessions and holds are
-promised for. What needs no clock stands: writes and reads are linearizable, a request has its
-effect once, and a token protects what it guards though two believe to hold."""
+"""Tests with clocks that run at half to twice their rate, far beyond the supported drift.
+
+The timing guarantees of sessions and holds may fail. The others must not: operations are
+linearizable, a request takes effect once, and a fencing token protects guarded writes even if two
+clients believe that they hold the lock.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +21,13 @@ pytestmark = pytest.mark.long
 SEEDS: Final = range(1, 11)
 SEEDS_PER_TEST: Final = 5
 NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")
-"""What is promised within the bound only."""
+"""The rules that are guaranteed only while clock drift is within its bound."""
 
 
 @pytest.mark.simulation
 @pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_what_needs_no_clock_stands(first: int) -> None:
-    """All invariants, and all checkers but for the rules that rest on the bound."""
+    """With extreme drift, all invariants hold, as do all rules that do not depend on clocks."""
     results = [run_plan(draw_wild(seed)) for seed in range(first, first + SEEDS_PER_TEST)]
 
     failed = [keeping.report(result) for result in results if result.problems]
@@ -37,7 +40,7 @@ def _claim(cluster: Cluster) -> None:
 
 @pytest.mark.simulation
 def test_what_needs_clocks_does_not() -> None:
-    """The clocks are as bad as the suite above claims: sessions end while their clients hold on."""
+    """The drift is large enough to break the timing rules when they are checked, and no others."""
     results = [run_plan(draw_wild(seed), alter=_claim) for seed in SEEDS[:6]]
 
     found = [problem for result in results for problem in result.problems]

@@ -20,7 +20,7 @@ sim = contenders.sim
 
 
 def test_barrier_lets_nobody_pass_while_set(sim):
-    """Each client toggles its own barrier and waits for another's."""
+    """A client that waits on another client's barrier passes only after its removal has begun."""
     removals, passed = [], []
     closed = {}
 
@@ -46,7 +46,7 @@ def test_barrier_lets_nobody_pass_while_set(sim):
 
 
 def test_double_barrier_keeps_rounds_apart(sim):
-    """Five clients compete for rounds of three."""
+    """A double barrier admits competing clients in rounds of three that never overlap."""
     rounds = collections.defaultdict(list)
 
     async def turn(client, app):
@@ -74,7 +74,8 @@ def test_double_barrier_keeps_rounds_apart(sim):
 
 
 def test_counter_applies_each_change_once(sim):
-    """Every result includes all changes that had returned before the call."""
+    """Each addition to a counter is applied at most once, and its result includes all additions
+    that returned before the call."""
     started, results = [], {}
 
     async def turn(client, app):
@@ -94,7 +95,7 @@ def test_counter_applies_each_change_once(sim):
 
 
 def test_queue_completes_each_item_once(sim):
-    """No item is lost, delivered early, or held by two consumers."""
+    """No queue item is lost, delivered early, completed twice or held by two consumers."""
     due_s, accepted, idle = {}, set(), set()
     deliveries = collections.defaultdict(list)
 
@@ -133,7 +134,7 @@ def test_queue_completes_each_item_once(sim):
 
 
 def test_a_partition_has_one_owner(sim):
-    """Members come and go; the survivors end up with equal shares."""
+    """While members join and leave, no partition has two owners. The survivors get equal shares."""
     working = {name: [] for name in "abcdefgh"}
     tokens = collections.defaultdict(int)
 
