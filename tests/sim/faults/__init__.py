@@ -1,4 +1,4 @@
-"""The kinds of fault, by class: each is a function of the strike (``tests.sim.strike``)."""
+"""The implementations of faults. Each is a function that takes a ``tests.sim.strike.Strike``."""
 
 from __future__ import annotations
 
@@ -17,4 +17,4 @@ TABLE: Final[dict[str, Callable[[Strike], None]]] = {
     **clients.TABLE,
     **accounts.TABLE,
 }
-"""What each kind of fault in ``plan`` does."""
+"""The function for each kind of fault that a plan can name."""

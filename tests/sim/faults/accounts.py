@@ -1,4 +1,4 @@
-"""An operator changes and lists users, roles and tokens while other things go wrong."""
+"""An operator changes and lists users, roles and tokens during other faults."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FIRST_CHANGES: Final[tuple[dict[str, Any], ...]] = (
     {"action": "add_user", "name": USERS[0], "password": "first", "add_roles": [ROLES[0]]},
     {"action": "create_token", "name": USERS[0]},
 )
-"""A cluster that starts with accounts has these before the faults begin."""
+"""The changes that set up a cluster's initial accounts before the faults begin."""
 
 
 def ask(cluster: Cluster, node: int, arguments: dict[str, Any]) -> AccountRequest:
@@ -40,7 +40,7 @@ def ask(cluster: Cluster, node: int, arguments: dict[str, Any]) -> AccountReques
 
 
 def _accounts(strike: Strike) -> None:
-    """One or two changes at once, on any servers, and a listing a little later."""
+    """Request one or two concurrent changes on any servers, and a listing a little later."""
     cluster, stream = strike.cluster, strike.stream
     for _ in range(stream.randint(1, 2)):
         ask(cluster, strike.whom().id, _change(stream, cluster.history))
@@ -53,7 +53,7 @@ def _accounts(strike: Strike) -> None:
 
 
 def _change(stream: random.Random, history: History) -> dict[str, Any]:
-    """There are so few names that most changes are valid, and many affect a client."""
+    """Draw a change. With so few names, most changes are valid and many affect a client."""
     name, role = stream.choices(USERS, (3, 1))[0], stream.choices(ROLES, (3, 1))[0]
     path, access = stream.choice(TEAM_PATHS), stream.choice(list(ACCESS))
     password = f"secret-{len(history.account_requests)}"

@@ -1,5 +1,4 @@
-"""Clients that are cut off, stand still, or are never heard of again; and one who asks after their
-writes."""
+"""Faults that disconnect, pause or kill clients, and queries for the results of their writes."""
 
 from __future__ import annotations
 
@@ -17,13 +16,13 @@ from tests.sim.strike import Strike
 
 CLIENTS_LEFT_MIN: Final = 2
 NUMBERS_ASKED: Final = 4
-"""So many of a session's last numbers, and the one that would come next."""
+"""``_fates`` goes back this many sequence numbers from a session's last write."""
 SESSIONS_ASKED: Final = 12
-"""So many of those opened last, by all clients."""
+"""``_fates`` chooses among this many of the most recently opened sessions."""
 
 
 def _vanish(strike: Strike) -> None:
-    """A client dies for good, if two are left to go on."""
+    """Kill a client permanently, provided that at least two others remain."""
     left = strike.cluster.active()
     strike.in_vain = len(left) <= CLIENTS_LEFT_MIN
     if not strike.in_vain:
@@ -31,7 +30,7 @@ def _vanish(strike: Strike) -> None:
 
 
 def _clients(strike: Strike) -> None:
-    """One client loses its connection, is cut off, or stands still past its time-out."""
+    """Disconnect one client, pause it for up to four session timeouts, or block what it sends."""
     client = strike.stream.choice(strike.cluster.active())
     draw = strike.stream.randrange(3)
     if draw == 0:
@@ -45,21 +44,23 @@ def _clients(strike: Strike) -> None:
 
 
 def _mute(strike: Strike) -> None:
-    """What one client asks for is done, and it hears nothing of it."""
+    """Block all traffic to one client. Its requests still reach the servers."""
     name = strike.stream.choice(strike.cluster.active()).process.name
     cut(strike, [(host_name(node), name) for node in strike.ids()])
 
 
 def _absent(strike: Strike) -> None:
-    """One client and all nodes are out of each other's reach."""
+    """Cut the links between one client and all servers, in both directions."""
     name = strike.stream.choice(strike.cluster.active()).process.name
     nodes = [host_name(node) for node in strike.ids()]
     cut(strike, [pair for node in nodes for pair in ((name, node), (node, name))])
 
 
 def _fates(strike: Strike) -> None:
-    """Somebody who knows the secret of a session, open or ended, asks any node what became of its
-    last writes."""
+    """Ask random servers for the results of a session's last writes and of its next, unsent one.
+
+    The session may be open or ended. The operator authenticates with the session's secret.
+    """
     history, operator = strike.cluster.history, strike.cluster.operator
     known = [life for life in history.sessions.values() if life.secret][-SESSIONS_ASKED:]
     running = [member.id for member in strike.cluster.running()]

@@ -1,4 +1,4 @@
-"""Clocks that step and clocks that change their pace."""
+"""Faults that step a clock or change its rate."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Final
 from tests.sim.strike import Strike
 
 WILD_PPM: Final = (-500_000, -250_000, 0, 500_000, 1_000_000)
-"""Clocks of plans with wild ones: from half their pace to twice."""
+"""The rate errors in plans with ``wild_clocks``, from half to double speed."""
 JUMP_MS: Final = 400 * 24 * 3_600 * 1_000
-"""More than a year: no promise hangs on the wall clock."""
+"""More than a year, because no guarantee depends on the wall clock."""
 RATE_PPM_MAX: Final = 500
-"""Two clocks then differ by one part in a thousand, the bound that sessions are promised for."""
+"""Two clocks then differ by at most 0.1%, the bound that the session guarantees assume."""
 
 
 def _jump(strike: Strike) -> None:
-    """The wall clock of one machine steps, backwards or forwards, and back in the end."""
+    """Step one server's wall clock backwards or forwards, and reset it when the fault ends."""
     clock = strike.whom().process.clock
     far_ms = strike.stream.choice((2_000, 3_600_000, JUMP_MS))
     clock.wall_offset_ms = strike.stream.randrange(-far_ms, far_ms)
@@ -28,7 +28,7 @@ def _jump(strike: Strike) -> None:
 
 
 def _rate(strike: Strike) -> None:
-    """Every clock of one machine runs at another pace from now on."""
+    """Change the rate of one server's monotonic and wall clocks."""
     clock = strike.whom().process.clock
     rates = WILD_PPM if strike.cluster.plan.wild_clocks else (-RATE_PPM_MAX, 0, RATE_PPM_MAX)
     clock.rate_ppm = strike.stream.choice(rates)

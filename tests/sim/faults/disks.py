@@ -1,4 +1,4 @@
-"""Disks that stall, fail and fill up."""
+"""Faults that make a disk stall, fail or fill up, or that lose the tree."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.sim.strike import Strike
 
 
 def _stall(strike: Strike) -> None:
-    """One disk answers nothing for a while."""
+    """Delay one server's log writes until the fault ends."""
     member = strike.whom()
     strike.in_vain = member.writer is None
     if member.writer is not None:
@@ -21,8 +21,10 @@ def _stall(strike: Strike) -> None:
 
 
 def _error(strike: Strike) -> None:
-    """The next commit of a log fails, whatever of it is on the disk then: the process must end, and
-    is started again a while later."""
+    """Fail one server's next log commit, which may or may not have reached the disk.
+
+    The server must exit. It is restarted after the fault's length.
+    """
     member = strike.whom()
     if member.node is None:
         strike.in_vain = True
@@ -35,8 +37,7 @@ def _error(strike: Strike) -> None:
 
 
 def _tree_lost(strike: Strike) -> None:
-    """A node is stopped; when it starts again its tree is gone, or lies in a copy of the directory:
-    it must be built anew."""
+    """Kill a server, and delete its tree or replace it with a copy. The restart must rebuild it."""
     member = strike.whom()
     member.process.crash()
     if member.disk.trees:
@@ -49,7 +50,7 @@ def _tree_lost(strike: Strike) -> None:
 
 
 def _full(strike: Strike) -> None:
-    """A disk has less than its reserve left, or so little that the reserve itself must go."""
+    """Leave less free space than the reserve, sometimes so little that the reserve is released."""
     member = strike.whom()
     if member.store is None:
         strike.in_vain = True
@@ -60,20 +61,22 @@ def _full(strike: Strike) -> None:
     def empty() -> None:
         member.disk.free_bytes = FREE_BYTES
 
-    # The guard looks every few MiB or 256 calls: here, when there is something to see.
+    # The space guard checks only every few MiB or 256 calls, so force a check now.
     member.store.space.look()
     member.reached("full disk refused writes")
     strike.later(empty)
 
 
 def _tree_error(strike: Strike) -> None:
-    """No transaction of a tree can be committed, no snapshot written: applying stalls, and a leader
-    that stalls long enough leaves."""
+    """Fail all tree commits and snapshot writes on one server.
+
+    Applying stalls, and a leader steps down if the stall lasts long enough.
+    """
     member = strike.whom()
     error = StorageError("tree: Input/output error")
     member.disk.fail_tree(error)
     member.disk.snapshot_error = error
-    # A snapshot whose log entry is written and whose tree is not ends the process.
+    # The server exits if it has recorded a snapshot in its log but cannot install the tree.
     member.may_give_up = True
 
     def mend() -> None:
@@ -85,7 +88,7 @@ def _tree_error(strike: Strike) -> None:
 
 
 def _flush_error(strike: Strike) -> None:
-    """The tree in use cannot be committed to; snapshots are written, sent and installed."""
+    """Fail commits to one server's current tree. Snapshots still work."""
     member = strike.whom()
     member.disk.fail_tree(StorageError("tree: Input/output error"))
     strike.later(lambda: member.disk.fail_tree(None))

@@ -1,6 +1,4 @@
-"""What an operator does while things go wrong: moves leadership, takes snapshots, lets machines
-join, promotes, removes and replaces them, and upgrades them one by one.
-"""
+"""Operator actions: transfers, snapshots, membership changes, upgrades and queries."""
 
 from __future__ import annotations
 
@@ -27,22 +25,22 @@ from tests.sim.strike import Strike
 
 VOTERS_LEFT_MIN: Final = 2
 WIPED_AFTER_US: Final = US_PER_S
-"""A machine that was removed stays up for so long, not knowing it, before somebody empties it."""
+"""A removed server keeps running for this long before its disk is wiped."""
 
 
 def _transfer(strike: Strike) -> None:
-    """Leadership is to move, to anybody or to somebody by name."""
+    """Request a leadership transfer, to a given member or (with id 0) to any."""
     ids = [0, *(member.id for member in _members(strike))]
     _ask(strike, rq.TRANSFER, {"to": strike.stream.choice(ids)})
 
 
 def _snapshot(strike: Strike) -> None:
-    """One node takes a snapshot now."""
+    """Ask one server to take a snapshot."""
     strike.cluster.operator.ask(strike.whom().id, rq.SNAPSHOT, {}, _ignore)
 
 
 def _add(strike: Strike) -> None:
-    """A machine that belongs to no cluster becomes a learner."""
+    """Add a spare server as a learner."""
     spare = _spare(strike)
     strike.in_vain = not spare
     if spare:
@@ -50,7 +48,7 @@ def _add(strike: Strike) -> None:
 
 
 def _promote(strike: Strike) -> None:
-    """A learner is to vote."""
+    """Promote a learner to a voter."""
     learners = [m.id for m in _members(strike) if m.role is not MemberRole.VOTER]
     strike.in_vain = not learners
     if learners:
@@ -58,7 +56,7 @@ def _promote(strike: Strike) -> None:
 
 
 def _remove(strike: Strike) -> None:
-    """A member goes, the leader too if it is the one."""
+    """Remove a member, possibly the leader, unless fewer than two voters would remain."""
     one = strike.whom().id
     voters = [m.id for m in _members(strike) if m.role is MemberRole.VOTER]
     strike.in_vain = one in voters and len(voters) <= VOTERS_LEFT_MIN
@@ -67,7 +65,7 @@ def _remove(strike: Strike) -> None:
 
 
 def _demote(strike: Strike) -> None:
-    """The leader is to be a learner and stays connected: what no command does, and the core can."""
+    """Make the leader propose its own demotion to a learner, by calling Raft directly."""
     leaders = [member for member in strike.cluster.running() if member.leads]
     if not leaders or leaders[0].node is None:
         strike.in_vain = True
@@ -85,7 +83,7 @@ def _demote(strike: Strike) -> None:
 
 
 def _replace(strike: Strike) -> None:
-    """One machine takes another's place, in one change."""
+    """Replace a member with a spare server in a single membership change."""
     one, spare = strike.whom().id, _spare(strike)
     if not spare:
         strike.in_vain = True
@@ -105,7 +103,7 @@ def _replace(strike: Strike) -> None:
 
 
 def _upgrade(strike: Strike) -> None:
-    """One machine starts again with the next version, or all do, one after the other."""
+    """Restart one server with the next version, or all servers one after another."""
     ids = [strike.whom().id]
     if strike.stream.randrange(2):
         ids = strike.ids()
@@ -123,7 +121,7 @@ def _upgrade_one(member: Member) -> None:
 
 
 def _inspect(strike: Strike) -> None:
-    """Somebody looks: every question that changes nothing, to any node."""
+    """Send a set of read-only admin requests, each to a random member."""
     sessions = sorted(strike.cluster.history.sessions) or [1]
     session: dict[str, object] = {"session": strike.stream.choice(sessions)}
     first = max(1, strike.cluster.committed() - 20)
@@ -142,7 +140,7 @@ def _inspect(strike: Strike) -> None:
 
 
 def _count(strike: Strike) -> None:
-    """Somebody asks one node how much its tree holds, as `mntr` does."""
+    """Record one server's znode and ephemeral counts, as ``mntr`` would report them."""
     member = strike.whom()
     if member.store is not None and member.node is not None and not member.process.paused:
         counts = tree_counts(member.store.machine)
@@ -163,15 +161,15 @@ def _drop_history(strike: Strike) -> None:
         member.process.call_soon(lambda: node.history.drop(through, lambda _outcome: None))
 
 
-# --- parts --------------------------------------------------------------------------------------
+# --- helpers ------------------------------------------------------------------------------------
 
 
 def _ignore(_reply: Reply) -> None:
-    """Whatever the answer is."""
+    pass
 
 
 def _noted(strike: Strike, situation: str) -> Callable[[Reply], None]:
-    """The leader has agreed: that is more than having been asked."""
+    """Return a callback that counts ``situation`` once the leader has accepted the request."""
 
     def note(_reply: Reply) -> None:
         strike.cluster.invariants.reached[situation] += 1
@@ -180,14 +178,14 @@ def _noted(strike: Strike, situation: str) -> Callable[[Reply], None]:
 
 
 def _members(strike: Strike) -> tuple[Listed, ...]:
-    """Everybody in the newest configuration that any node knows."""
+    """Return the members according to the running server with the highest commit index."""
     known = [m.node.raft for m in strike.cluster.running() if m.node is not None]
     newest = max(known, key=lambda raft: raft.commit, default=None)
     return () if newest is None else newest.membership.members
 
 
 def _spare(strike: Strike) -> int:
-    """A machine that is no member and of no older version than any, 0 if there is none."""
+    """Return a non-member whose version is at least that of every member, or 0 if there is none."""
     machines = strike.cluster.members
     members = {member.id for member in _members(strike)}
     newest = max((machines[node].version for node in members), default=0)
@@ -207,7 +205,7 @@ def _ask(
     arguments: dict[str, object],
     then: Callable[[Reply], None] = _ignore,
 ) -> None:
-    """Any member takes the request; it goes on to the leader."""
+    """Send an admin request to a random running member, which may forward it to the leader."""
     members = {member.id for member in _members(strike)}
     running = [member.id for member in strike.cluster.running() if member.id in members]
     strike.in_vain |= not running
@@ -216,7 +214,7 @@ def _ask(
 
 
 def _retire(strike: Strike, node: int) -> None:
-    """Empty a machine that was removed, so that it may join again, unless it may be needed."""
+    """Later wipe a removed server so that it can rejoin, unless its data may still be needed."""
     cluster = strike.cluster
 
     def empty() -> None:

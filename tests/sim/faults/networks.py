@@ -1,4 +1,4 @@
-"""Paths that are cut, in one direction or both, between some and not others."""
+"""Network faults: full, partial and one-way partitions, delays, resets and message loss."""
 
 from __future__ import annotations
 
@@ -15,30 +15,32 @@ from tests.sim.strike import Cut, Strike, both_ways
 FLAP_US_MAX: Final = 300_000
 BURST_THINK_MS: Final = 100
 BURST_US: Final = 600_000
-"""A leader that hears nobody leaves a little earlier."""
+"""The length of a burst of writes. An isolated leader steps down a little earlier."""
 GATHERED_US: Final = US_PER_S
-"""A client that has lost patience with one node is with another by then."""
+"""The time for a client to reach another server after it has given up on one."""
 SUCCEEDED_US: Final = 3 * US_PER_S // 2
-"""Another leads by then."""
+"""The time for the remaining servers to elect a new leader."""
 LOSSY_PPM: Final = 200_000
 
 
 def cut(strike: Strike, pairs: Cut) -> None:
-    """Cut these directions, and heal them in time."""
+    """Cut these directions, and heal them when the fault ends."""
     network = strike.cluster.network
     _each(network.cut, pairs)
     strike.later(partial(_each, network.heal, pairs))
 
 
 def _isolate(strike: Strike) -> None:
-    """One node from all others; its clients can still reach it."""
+    """Isolate one server from the others. Clients can still reach it."""
     one = strike.whom().id
     cut(strike, both_ways([one], strike.others(one)))
 
 
 def _diverge(strike: Strike) -> None:
-    """The leader is cut off from the others while its clients write as fast as they can: it goes on
-    appending what can never be committed, and must give it up when it comes back."""
+    """Isolate the leader while clients send a burst of writes.
+
+    The leader appends entries that cannot commit, and must truncate them when it rejoins.
+    """
     leaders = [member.id for member in strike.cluster.running() if member.leads]
     for client in strike.cluster.active():
         if not isinstance(client, AppClient) and client.process.alive:
@@ -51,8 +53,11 @@ def _diverge(strike: Strike) -> None:
 
 
 def _strand(strike: Strike) -> None:
-    """All clients gather at the leader, and it is cut off together with them: its log grows while
-    the others elect another, whom one client finds. They meet when both have much to say."""
+    """Force all clients onto the leader, and then isolate it together with them.
+
+    Its log grows while the other servers elect a new leader, which one client is allowed to reach.
+    When the partition heals, both sides have entries that the other lacks.
+    """
     leaders = [member.id for member in strike.cluster.running() if member.leads]
     one = leaders[0] if leaders else strike.whom().id
     others, network = strike.others(one), strike.cluster.network
@@ -69,13 +74,14 @@ def _strand(strike: Strike) -> None:
         strike.at(found_us + strike.length_us, partial(_each, network.heal, pairs))
     strike.at(alone_us, partial(_each, network.cut, apart))
     strike.at(found_us, partial(_each, network.heal, away[strike.stream.choice(clients)]))
-    # What waits for the path is lost: the others' log is told from its end.
+    # Discard the messages queued during the partition, so that the new leader has to probe the old
+    # leader's log from the end of its own.
     strike.at(found_us + strike.length_us, partial(_each, network.break_streams, apart))
     strike.at(found_us + strike.length_us, partial(_each, network.heal, apart))
 
 
 def _one_way(strike: Strike) -> None:
-    """One node hears nobody, or nobody hears it."""
+    """Block all traffic from other servers to one server, or all traffic from it to them."""
     one = strike.whom().id
     pairs = both_ways([one], strike.others(one))
     cut(strike, pairs[strike.stream.randrange(2) :: 2])
@@ -89,8 +95,11 @@ def _halves(strike: Strike) -> None:
 
 
 def _partial(strike: Strike) -> None:
-    """Not everybody sees everybody, and yet nobody is alone: a pair is cut and both see the rest;
-    two halves meet in one node; or each sees the next in a ring and not those across."""
+    """Create a partial partition, in which some servers are connected only through others.
+
+    One pair is cut, or two halves share a single bridge server, or the servers form a ring in which
+    each reaches only its neighbours.
+    """
     ids = strike.ids()
     strike.stream.shuffle(ids)
     draw = strike.stream.randrange(3)
@@ -110,7 +119,7 @@ def _partial(strike: Strike) -> None:
 
 
 def _clog(strike: Strike) -> None:
-    """What one node sends to another arrives much later, in order, then what the other sends."""
+    """Delay the traffic between two servers in one or both directions, keeping its order."""
     one = strike.whom().id
     two = strike.stream.choice(strike.others(one))
     for frm, to in both_ways([one], [two])[: strike.stream.randrange(1, 3)]:
@@ -118,7 +127,7 @@ def _clog(strike: Strike) -> None:
 
 
 def _swizzle(strike: Strike) -> None:
-    """Nodes are cut off one after the other and come back in another order."""
+    """Isolate the servers one after another, and reconnect them in a random order."""
     ids = strike.ids()
     strike.stream.shuffle(ids)
     back = ids.copy()
@@ -132,7 +141,7 @@ def _swizzle(strike: Strike) -> None:
 
 
 def _flap(strike: Strike) -> None:
-    """The paths of one node are there, gone, there, gone."""
+    """Repeatedly cut and heal one server's links to the others."""
     one = strike.whom().id
     pairs = both_ways([one], strike.others(one))
     network, at_us = strike.cluster.network, 0
@@ -149,14 +158,14 @@ def _each(act: Callable[[str, str], None], pairs: Cut) -> None:
 
 
 def _break(strike: Strike) -> None:
-    """Reset all streams between two nodes."""
+    """Reset all streams between two servers."""
     one = strike.whom().id
     two = strike.stream.choice(strike.others(one))
     strike.cluster.network.break_streams(host_name(one), host_name(two))
 
 
 def _lossy(strike: Strike) -> None:
-    """Batches are lost, doubled and overtaken everywhere, streams break."""
+    """Set random rates of message loss, duplication, reordering and broken streams on all links."""
     cluster, chances = strike.cluster, (0, LOSSY_PPM // 4, LOSSY_PPM)
     cluster.network.conditions = replace(
         cluster.plan.network,

@@ -1,4 +1,4 @@
-"""Processes that are killed, hang, lose their machine's power or their disk."""
+"""Faults that kill or pause a server, or make it lose power or its disk."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _pause(strike: Strike) -> None:
 
 
 def _wipe(strike: Strike) -> None:
-    """One node loses its disk, if the others are well enough for it to be nobody's loss."""
+    """Wipe one server's disk, but only if no committed entry can be lost as a result."""
     member = strike.whom()
     strike.in_vain = not strike.cluster.survives_without(member.id)
     if not strike.in_vain:
