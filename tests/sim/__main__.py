@@ -1,12 +1,12 @@
-"""Replay one run, or search a range of seeds.
+"""Replay one simulated run, or search a range of seeds for failures.
 
-    python -m tests.sim --seed 17 --trace     one run, every event
-    python -m tests.sim --plan FILE           the plans of a file, such as a regression's
-    python -m tests.sim --seed 17 --shrink    a smaller plan that fails likewise, as JSON
-    python -m tests.sim --seeds 1000-1999     a search; failing seeds end in a command each
-    python -m tests.sim                       a search over seeds nobody has chosen
+    python -m tests.sim --seed 17 --trace     run one seed and print every event
+    python -m tests.sim --plan FILE           run the plans in a file, such as a regression
+    python -m tests.sim --seed 17 --shrink    print a smaller plan with the same failure, as JSON
+    python -m tests.sim --seeds 1000-1999     search, and print a command to replay each failure
+    python -m tests.sim                       search 200 seeds derived from the current time
 
-Exits 1 if a run failed.
+Exits with status 1 if a run failed.
 """
 
 from __future__ import annotations
@@ -28,17 +28,16 @@ from tests.sim.tally import Tally
 from tests.sim.workers import Job, run_all, run_job
 
 FAILURES_MAX = 10
-"""A search ends here: the seeds after so many failures would say the same."""
+"""A search stops after this many failures, because more would probably repeat them."""
 
 
 def say(text: str) -> None:
-    """One line to the standard output, at once."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
 
 def seed_range(text: str) -> range:
-    """``A-B`` or ``A``. Raises ValueError."""
+    """Parse ``A-B`` (inclusive) or ``A``. Raises ValueError."""
     first, _, last = text.partition("-")
     return range(int(first), int(last or first) + 1)
 
@@ -51,7 +50,7 @@ def search(
     hash_seed: str = "",
     on_result: Callable[[Result], None] = lambda _result: None,
 ) -> Tally:
-    """Run all, and tell of each failure when it comes."""
+    """Run the jobs in parallel, and report each failure through ``tell`` as it occurs."""
     tally, progress = Tally(), Progress(len(jobs), "schedules")
     results = run_all(jobs, workers, hash_seed)
     for result in results:
@@ -79,7 +78,7 @@ def _to_stderr(text: str) -> None:
 
 
 def _shrink(plan: Plan, runs_max: int) -> int:
-    """Write the smallest plan found to the standard output, in the form of a regression file."""
+    """Shrink a failing plan, save it and print it in the format of a regression file."""
     progress = Progress(runs_max, "shrinking")
 
     def run(candidate: Plan) -> Result:
@@ -139,7 +138,6 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def main() -> int:
-    """Parse the command line and run."""
     parser = _parser()
     options = parser.parse_args()
     if options.seed is not None:

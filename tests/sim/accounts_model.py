@@ -27,12 +27,12 @@ ACCESS: Final = {"read": MAY_READ, "write": _WRITE, "admin": _WRITE | MAY_ADMIN}
 
 
 def password_key(password: bytes, salt: bytes) -> bytes:
-    """What simulated servers store instead of an scrypt hash."""
+    """The fast hash that simulated servers use instead of scrypt."""
     return hashlib.sha256(salt + password).digest()
 
 
 class User(NamedTuple):
-    """``password_version`` is the version of the accounts that set the password."""
+    """A user. ``password_version`` is the accounts version on which the password was set."""
 
     roles: tuple[str, ...]
     salt: bytes
@@ -41,7 +41,7 @@ class User(NamedTuple):
 
 
 class Token(NamedTuple):
-    """``hash`` is the SHA-256 of the whole token."""
+    """A login token. ``hash`` is the SHA-256 of the whole token."""
 
     user: str
     hash: bytes
@@ -49,7 +49,7 @@ class Token(NamedTuple):
 
 @dataclass(frozen=True)
 class Accounts:
-    """One version of the accounts."""
+    """One version of the users, roles and tokens."""
 
     version: int = 0
     users: dict[str, User] = field(default_factory=dict)
@@ -68,7 +68,7 @@ class Accounts:
         )
 
     def edited(self, edits: Iterable[tuple[bytes, bytes | None]]) -> Accounts:
-        """The version that a log entry with these records makes."""
+        """Return the next version, with a log entry's edits applied. A None body deletes."""
         new = self._next()
         tables: dict[str, dict[str, Any]] = {
             "user": new.users,
@@ -89,8 +89,11 @@ class Accounts:
     # --- logins and grants ----------------------------------------------------------------------
 
     def login(self, scheme: str, credential: str) -> Identities | None:
-        """What a credential proves, or None if it is refused. A name that is no user's proves a
-        digest identity, which has no bearing on roles and is left out."""
+        """Return the identities that a credential proves, or None if it must be refused.
+
+        An unknown user name proves only a digest identity, which does not affect roles and is left
+        out.
+        """
         if scheme == "token":
             key = credential.split("_")[1]
             token = self.tokens.get(key)
@@ -127,7 +130,7 @@ class Accounts:
     # --- an operator's requests -----------------------------------------------------------------
 
     def refusal(self, asked: Mapping[str, Any]) -> int:
-        """The code with which this version answers a change."""
+        """Return the error code for a requested change, or OK if this version accepts it."""
         action = asked["action"]
         if action == "add_role":
             return NODE_EXISTS if asked["role"] in self.roles else OK
@@ -146,8 +149,11 @@ class Accounts:
         return BAD_ARGUMENTS if action == "delete_role" and is_held else OK
 
     def leads_to(self, after: Accounts, asked: Mapping[str, Any], token: str = "") -> bool:
-        """Whether the change makes exactly ``after`` of this version. Servers choose salts and
-        tokens, so those are taken from ``after``, unless the reply has named the ``token``."""
+        """Whether applying the requested change to this version gives exactly ``after``.
+
+        Servers choose salts and tokens at random, so these are taken from ``after``. If the reply
+        contained a ``token``, that token must also be valid in ``after``.
+        """
         if self.refusal(asked) != OK:
             return False
         new, action = self._next(), asked["action"]

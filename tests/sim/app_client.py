@@ -1,5 +1,6 @@
-"""A simulated program that uses the client library as any program does: ``coord_client.Client``
-itself, its connector, watches and recipes, on an event loop in virtual time.
+"""A simulated application that uses the real ``coord_client.Client``.
+
+The client, with its connector, watches and recipes, runs on an event loop in virtual time.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ from tests.sim.tap import Tap
 from tests.sim.virtual_loop import VirtualLoop
 
 logging.getLogger("coord_client").addHandler(logging.NullHandler())
-"""What the library says of each expired session is in the history."""
+"""Silences the library's warnings about expired sessions, which the history records anyway."""
 
 
 class App(Protocol):
-    """What a program does again and again until it is stopped."""
+    """A workload that repeats ``turn`` until it is stopped."""
 
     async def turn(self, client: Client) -> None:
-        """One round. Cancelled when the program is to stop; CoordErrors are its own affair."""
+        """Run one round, handling any CoordError. The round is cancelled when the client stops."""
         ...
 
 
@@ -41,7 +42,7 @@ MakeApp = Callable[["AppClient"], App]
 
 
 class _Wire(asyncio.Transport):
-    """A stream of the simulated network as the library's link sees it."""
+    """An asyncio transport that connects the library's link to a simulated stream."""
 
     def __init__(self, end: End, link: Link, loop: VirtualLoop, tap: Tap) -> None:
         super().__init__()
@@ -52,7 +53,7 @@ class _Wire(asyncio.Transport):
 
     def write(self, data: Any) -> None:
         if not self._end.process.alive:
-            return  # its tasks are being ended
+            return  # The process has died, and its tasks are being cancelled.
         self._tap.sent(bytes(data))
         self._end.write(bytes(data))
 
@@ -70,7 +71,7 @@ class _Wire(asyncio.Transport):
 
 
 class AppClient:
-    """One client process; same use by the cluster as ``SimClient``."""
+    """A client process that runs an ``App``. The cluster controls it like a ``SimClient``."""
 
     def __init__(
         self,
@@ -104,33 +105,31 @@ class AppClient:
         self._recorder: SessionRecorder
         self._loop: VirtualLoop
 
-    # --- what the cluster asks ------------------------------------------------------------------
+    # --- interface for the cluster --------------------------------------------------------------
 
     @property
     def session(self) -> int:
-        """The present session, 0 if there is none."""
+        """The current session id, or 0 if there is none."""
         return self._client.session_id
 
     @property
     def is_idle(self) -> bool:
-        """Stopped, with nothing under way."""
+        """Whether the app has stopped and no operation or background task is pending."""
         if self._main is None or not self._main.done():
             return False
         return self._recorder.is_idle and not self._client._tasks
 
     @property
     def writes_done(self) -> int:
-        """How many writes were answered."""
         return self._recorder.writes_done
 
     @property
     def reads_done(self) -> int:
-        """How many reads were answered."""
         return self._recorder.reads_done
 
     @property
     def stopping(self) -> bool:
-        """No new rounds."""
+        """Setting this cancels the current round and prevents new ones."""
         return self._stopping
 
     @stopping.setter
@@ -141,9 +140,8 @@ class AppClient:
                 self._turn.cancel()
 
     def start(self) -> None:
-        """Begin."""
         self.process.start()
-        # What it lacks of a loop nothing in a simulation may ask for.
+        # VirtualLoop omits the methods for real I/O, which a simulation must not use.
         loop = self._loop = VirtualLoop(self.process)  # type: ignore[abstract]
         self.process.on_death.append(lambda _power: loop.close())
         client = self._client = Client(
@@ -161,23 +159,22 @@ class AppClient:
         self._main.add_done_callback(self._ended)
 
     def _ended(self, main: asyncio.Task[None]) -> None:
-        """A program that dies of an error is a finding."""
+        """Fail the run if the app ended with an exception."""
         if not main.cancelled() and (error := main.exception()) is not None:
             self._loop.call_exception_handler({"message": "a program died", "exception": error})
 
     def close(self) -> None:
-        """The run is over."""
         self._loop.close()
 
     def vanish(self) -> None:
-        """Die for good: the session is left to expire."""
+        """Crash permanently, leaving the session to expire."""
         self.vanished = True
         self.history.gone(self.session, self._network.kernel.now_us)
         self.process.crash()
         self._network.process_died(self.process, power=False)
 
     def hang_up(self) -> None:
-        """Leave this node; come back on any."""
+        """Drop the connection. The client then reconnects to any server."""
         if self._wire is not None:
             self._wire.abort()
             self._wire.on_end()
@@ -189,7 +186,7 @@ class AppClient:
         await self.think()
 
     async def think(self) -> None:
-        """What its app does between operations."""
+        """Pause for a random time between operations."""
         pause_s = self.stream.randrange(self.think_ms + 1) / 1_000
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(pause_s):
@@ -197,7 +194,7 @@ class AppClient:
                 await asyncio.sleep(min(pause_s, HURRY_MS / 1_000))
 
     def hurry(self) -> None:
-        """The faults are over: think no longer than HURRY_MS, the present pause included."""
+        """Limit all pauses, including the current one, to HURRY_MS. Called after the faults."""
         if not self.vanished:
             with self._loop.turn():
                 self._hurried.set()
@@ -211,7 +208,7 @@ class AppClient:
                 self._turn.result()
 
     async def _dial(self, host: Host, link: Link) -> None:
-        """Part of the library: its network."""
+        """Connect the library's link through the simulated network instead of a socket."""
         dialled = self._loop.create_future()
 
         def done(end: End | None, _answer: Any) -> None:
@@ -232,8 +229,10 @@ class AppClient:
 
 
 def _stand_around(client: Client, recorder: SessionRecorder) -> None:
-    """Let the recorder see every operation and every change of the session machine, on this one
-    object: the class stays as the product has it."""
+    """Wrap the session machine's methods so that the recorder sees all operations and changes.
+
+    Only this instance is patched, not its class.
+    """
     machine = client._session
 
     def noted(method: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,7 +1,7 @@
-"""What programs on the client library do: follow changes, hold locks, lead.
+"""Workloads that use the client library's watches, locks and elections.
 
-Each turn of an app ends in bounded time on a healthy cluster and asks for something at least once,
-so that a client without progress is a finding.
+On a healthy cluster, each round ends in bounded time and sends at least one request. A client that
+makes no progress therefore indicates a bug.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from tests.sim.history import Holding, Sighting, Subscription
 LOCKS: Final = "/locks"
 ELECTION: Final = "/election"
 PATIENCE_S: Final = 1.5
-"""How long a contender stands in line before it does something else."""
+"""How long a contender waits to acquire a lock, or to release it."""
 
 
 class Watcher:
-    """Opens a stream, keeps up with it, compares it with what reads show, closes it."""
+    """Opens a watch stream and records its events between reads, for the ``watches`` checker."""
 
     def __init__(self, owner: AppClient, stream: random.Random, keys: int) -> None:
         self._owner = owner
@@ -53,7 +53,7 @@ class Watcher:
         self._written = 0
 
     async def turn(self, client: Client) -> None:
-        """One stream from beginning to end."""
+        """Open one stream, follow it for a while and close it."""
         draw = self._stream
         path, recursive = draw.choice(self._paths), draw.random() < 0.5
         values, listing = draw.random() < 0.5, draw.random() < 0.3
@@ -73,8 +73,10 @@ class Watcher:
                 told.seen.append((len(told.heard), revision))
 
     async def _busy(self, client: Client) -> int:
-        """Ask for several things at once, so that events come among their answers; the revision
-        of the last."""
+        """Sync and return the revision.
+
+        Half of the calls also write and read concurrently, so that events interleave with replies.
+        """
         if self._stream.random() < 0.5:
             return await client.sync("/", timeout_s=math.inf)
         self._written += 1
@@ -128,7 +130,7 @@ def _packed(stat: Stat | None) -> bytes | None:
 
 
 class Holder:
-    """Contends for a lock or a leadership and acts while it holds it, fenced and unfenced."""
+    """Contends for a lock or leadership, and acts on it both with and without a guard."""
 
     def __init__(self, owner: AppClient, stream: random.Random) -> None:
         self._owner = owner
@@ -144,7 +146,7 @@ class Holder:
         return Lock(client, f"{LOCKS}/{self._stream.randrange(2)}", b"held")
 
     async def turn(self, client: Client) -> None:
-        """One attempt, and what it grants."""
+        """Try to acquire once. On success, work and then release."""
         await self._owner.think()
         recipe, asked_us = self._recipe(client), self._now_us()
         with contextlib.suppress(CoordError):
@@ -171,7 +173,7 @@ class Holder:
                 await hold.release(PATIENCE_S)
         if self._stream.random() < 0.2:
             with contextlib.suppress(CoordError):
-                await self._guarded(client, hold, holding)  # as one that was paused meanwhile
+                await self._guarded(client, hold, holding)  # A late write, as after a pause.
 
     async def _work(self, client: Client, hold: Hold, holding: Holding) -> None:
         for _ in range(self._stream.randrange(1, 8)):
@@ -199,7 +201,7 @@ class Holder:
 
 
 def make(kind: str, stream: random.Random, keys: int) -> MakeApp:
-    """The maker of an app of this kind."""
+    """Return the factory for an app of this kind."""
     makers: dict[str, MakeApp] = {
         "watcher": lambda owner: Watcher(owner, stream, keys),
         "holder": lambda owner: Holder(owner, stream),

@@ -1,12 +1,12 @@
-"""A long search that can be interrupted: a ledger says what has been run, on which commit.
+"""Run a long, resumable search and record its progress in a ledger file.
 
     python -m tests.sim.campaign --ledger .sim/campaign.jsonl --total 100000
 
-Each line of a ledger is one block of seeds: its commit, its range, what it added up to and which
-seeds failed. The next run goes on behind the last line. Only committed code is run: the working
-tree must have no changes in what decides a run. ``--summary`` shows what a ledger holds.
+Each line of the ledger describes one block of seeds: the commit, the range, the totals and the
+seeds that failed. A later invocation continues after the last block. The code that affects a run
+must have no uncommitted changes. ``--summary`` prints the ledger's totals.
 
-Exits 1 if a block of this run had a failure.
+Exits with status 1 if a seed failed during this invocation, and 2 if the code is not committed.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ from tests.sim.tally import Tally
 
 BLOCK: Final = 500
 FIRST_SEED: Final = 1_000_000
-"""Below it are the seeds that the tests run."""
+"""Lower seeds are reserved for the tests."""
 DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/sim")
-"""What a run is a function of, besides its seed."""
+"""The directories whose code, together with the seed, determines a run."""
 FAILURES_MAX: Final = 1_000
-"""A block goes on past failures: the ledger shall name them all."""
+"""This exceeds BLOCK, so a block never stops early and the ledger lists every failure."""
 
 
 class Unclean(Exception):  # noqa: N818 (a refusal)
-    """The working tree is not what a commit says."""
+    """The working tree differs from the commit that the ledger would name."""
 
 
 def git(*arguments: str) -> str:
-    """Output of a git command in this repository. Raises CalledProcessError."""
+    """Return the output of a git command in this repository. Raises CalledProcessError."""
     return subprocess.run(
         ["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=True
     ).stdout.strip()
 
 
 def commit() -> str:
-    """The commit that is checked out. Raises Unclean if what decides a run differs from it."""
+    """Return the checked-out commit. Raises Unclean if a DECISIVE directory has changes."""
     changed = git("status", "--porcelain", "--", *DECISIVE)
     if changed:
         raise Unclean(f"not committed:\n{changed}")
@@ -52,19 +52,19 @@ def commit() -> str:
 
 
 def read(path: Path) -> list[dict[str, Any]]:
-    """The blocks of a ledger, oldest first; none if there is no such file."""
+    """Return a ledger's blocks, oldest first. A missing file is an empty ledger."""
     if not path.exists():
         return []
     return [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines() if line]
 
 
 def next_seed(blocks: list[dict[str, Any]]) -> int:
-    """The first seed behind every block."""
+    """Return the first seed after all recorded blocks."""
     return max((block["last"] + 1 for block in blocks), default=FIRST_SEED)
 
 
 def record(path: Path, here: str, seeds: range, tally: Tally) -> dict[str, Any]:
-    """Write down a block that was run on commit ``here``. Raises Unclean if that is gone."""
+    """Append a block that ran on commit ``here``. Raises Unclean if the code has changed since."""
     if commit() != here:
         raise Unclean("another commit was checked out meanwhile; this block does not count")
     block = {"commit": here, "first": seeds.start, "last": seeds.stop - 1, **tally.as_dict()}
@@ -75,7 +75,7 @@ def record(path: Path, here: str, seeds: range, tally: Tally) -> dict[str, Any]:
 
 
 def summary(blocks: list[dict[str, Any]]) -> dict[str, Any]:
-    """What the blocks add up to, per commit and in all."""
+    """Return the totals of the blocks, overall and per commit."""
     by_commit: dict[str, Counter[str]] = {}
     failed: dict[str, list[int]] = {}
     for block in blocks:
@@ -96,7 +96,7 @@ def summary(blocks: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def run(path: Path, total: int, workers: int) -> int:
-    """Blocks until the ledger holds ``total`` schedules; the number of failures of this run.
+    """Run blocks until the ledger has ``total`` runs, and return the number of new failures.
 
     Raises Unclean.
     """
@@ -117,7 +117,6 @@ def _tell(text: str) -> None:
 
 
 def main() -> int:
-    """Parse the command line and search."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.sim.campaign",
         description=__doc__,

@@ -1,6 +1,4 @@
-"""What a run itself asks of its cluster: what the programs need, and what the checkers want to know
-at the end.
-"""
+"""The harness's own client programs, which set up a run and read its final state."""
 
 from __future__ import annotations
 
@@ -10,24 +8,22 @@ from tests.sim.programs import Intent
 
 
 class Setup:
-    """Creates what the other programs use, then is done."""
+    """Creates the znodes that the workloads need. Every request must succeed."""
 
     def __init__(self, intents: list[Intent]) -> None:
         self._left = intents
         self.done = 0
 
     def next(self) -> Intent | None:
-        """The next node to make."""
         return self._left.pop(0) if self._left else None
 
     def answered(self, op: Op) -> None:
-        """It must have been made."""
         assert (op.outcome, op.code) == (Outcome.OK, 0), f"setup: {op}"
         self.done += 1
 
 
 class EndState:
-    """Reads what the checkers want to know at the end."""
+    """Reads the final counter value and the sequential znodes for the checkers."""
 
     def __init__(self) -> None:
         self.counter = -1
@@ -35,11 +31,9 @@ class EndState:
         self._left = [programs.get(programs.COUNTER), programs.children(programs.SEQUENCE)]
 
     def next(self) -> Intent | None:
-        """The next read."""
         return self._left.pop(0) if self._left else None
 
     def answered(self, op: Op) -> None:
-        """It must have been answered."""
         assert op.code == 0, f"final read: {op}"
         if op.kind == "get":
             self.counter = int(op.body[0])
@@ -48,5 +42,4 @@ class EndState:
 
     @property
     def is_done(self) -> bool:
-        """Everything was read."""
         return self.counter >= 0 and self.sequence is not None

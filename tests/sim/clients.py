@@ -1,7 +1,8 @@
-"""A simulated client: one native session at a time, resumed wherever a node answers.
+"""A minimal native client that has one session at a time and resumes it on any server.
 
-It follows the protocol's promises to the letter: writes carry dense numbers, an unanswered write
-is sent again under its number after every reconnect, and only the log can leave its fate open.
+It follows the protocol's exactly-once rules. Writes have consecutive sequence numbers, and an
+unanswered write is resent with the same number after every reconnect. The outcome of a write
+therefore stays unknown only if the session ends first.
 """
 
 from __future__ import annotations
@@ -35,21 +36,21 @@ TRY_AGAIN: Final = frozenset({
     errors.NoSpaceError.code,
     errors.ListingExpiredError.code,
 })  # fmt: skip
-"""Refusals that leave no entry in the log and no answer to the write: it is sent again. A paged
-listing that took too long, or one too many at a time, is begun again."""
+"""Temporary refusals, after which the client reconnects and resends a write. A refused read, such
+as a paged listing that has expired, is recorded as failed."""
 WRITES: Final = (rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close)
 
 
 KEPT_MAX: Final = 4
 FORGETS: Final = 0.3
 ASKS_AGAIN: Final = 0.2
-"""How often a client that comes back asks for answers that it has had."""
+"""The probability that a client resends already answered writes after it reconnects."""
 LOGINS_MAX: Final = 3
-"""After so many refusals on one connection, a client goes on without a login."""
+"""After this many refused logins on one connection, a client continues without a login."""
 
 
 class _Sent:
-    """A request that waits for its answer."""
+    """A request that is waiting for its reply."""
 
     __slots__ = ("again", "op", "request")
 
@@ -57,14 +58,14 @@ class _Sent:
         self.op = op
         self.request = request
         self.again = again
-        """Answered before: what it is told now is compared."""
+        """Whether this repeats an answered write. A checker compares the two replies."""
 
 
 class SimClient:
-    """One client process. ``program`` decides what it does, ``stopping`` ends that.
+    """A client process that sends the requests of ``program`` until ``stopping`` is set.
 
-    Invariant: ``_sent`` holds, in order, what was sent and not answered; after a reconnect the
-    writes among it are sent again in that order before anything new.
+    Invariant: ``_sent`` holds the unanswered requests in the order of sending. After a reconnect,
+    the writes among them are resent in that order before any new request.
     """
 
     def __init__(
@@ -92,7 +93,7 @@ class SimClient:
         self._network = network
         self._nodes = nodes
         self._node_index = network.kernel.streams.get(f"client/{name}").randrange(nodes)
-        """Which node it went to last: it tries them in turn."""
+        """The server that the client dialled last. It tries the servers in turn."""
         self._depth = depth
         self.think_ms = think_ms
         self._stream = network.kernel.streams.get(f"client/{name}")
@@ -113,7 +114,7 @@ class SimClient:
         self._choose_login: Callable[[], tuple[str, str]] | None = getattr(program, "login", None)
         self._presented = ("", "")
         self._logins: list[Login] = []
-        """Those of the present connection."""
+        """The logins on the current connection."""
         self._attached = 0
         self._reset_session()
 
@@ -124,26 +125,26 @@ class SimClient:
         self._acked = 0
         self._revision = 0
         self._kept: deque[_Sent] = deque()
-        """Answered writes whose answers are not acknowledged yet: they can be asked for again."""
+        """Answered writes that the client has not acknowledged, so the server keeps their results.
+        """
 
     @property
     def is_idle(self) -> bool:
-        """Nothing is under way."""
+        """Whether no request is waiting for a reply."""
         return not self._sent
 
     @property
     def session(self) -> int:
-        """The present session, 0 if there is none yet."""
+        """The current session id, or 0 if there is none."""
         return self._session
 
     def start(self) -> None:
-        """Begin."""
         self.process.start()
         self._connect()
         self.process.call_later(CHECK_MS, self._check)
 
     def vanish(self) -> None:
-        """Die for good: the session is left to expire."""
+        """Crash permanently, leaving the session to expire."""
         self.vanished = True
         self.history.gone(self.session, self._network.kernel.now_us)
         self.process.crash()
@@ -181,7 +182,7 @@ class SimClient:
         return self._network.kernel.now_us
 
     def hang_up(self) -> None:
-        """Leave this node; come back on any."""
+        """Drop the connection. The client then reconnects to the next server."""
         if self._end is not None:
             self._end.close()
             self._lost()
@@ -204,7 +205,6 @@ class SimClient:
     # --- StreamHandler --------------------------------------------------------------------------
 
     def on_item(self, item: bytes) -> None:
-        """Bytes from the node."""
         self._heard_us = self._now()
         try:
             messages = self._codec.feed(item)
@@ -221,7 +221,6 @@ class SimClient:
                 self.hang_up()
 
     def on_end(self) -> None:
-        """The connection is gone."""
         self._lost()
 
     # --- answers --------------------------------------------------------------------------------
@@ -260,7 +259,7 @@ class SimClient:
         self.history.breach(rule, f"{self.process.name}: {what}")
 
     def _settle(self, reply: Reply, sent: _Sent) -> None:
-        """An answer decided by the log, or a read."""
+        """Record the final reply to a read, or to a write that has a log entry."""
         op = sent.op
         first = next(iter(self._sent))
         if first != reply.xid:
@@ -348,7 +347,7 @@ class SimClient:
         self._end.write(encode_request(self._xid, auth))
 
     def _expired(self) -> None:
-        """The service says that the session has ended: what is unanswered stays unknown."""
+        """Handle the expiry of the session. Unanswered operations keep an unknown outcome."""
         life = self.history.sessions[self._session]
         if not any(sent.op.kind == "close" for sent in self._sent.values()):
             life.told_expired_us = self._now()
@@ -365,13 +364,13 @@ class SimClient:
     # --- requests -------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """The faults are over: think no longer than HURRY_MS, the present pause included."""
+        """Limit all pauses, including the current one, to HURRY_MS. Called after the faults."""
         self.think_ms = min(self.think_ms, HURRY_MS)
         if self._pump_due and self.process.alive:
             self.process.call_soon(self._send_next)
 
     def _pump(self) -> None:
-        """Think a while, then keep ``depth`` requests in flight."""
+        """After a random pause, send requests until ``depth`` are in flight."""
         if self._pump_due or self.stopping or not self._ready:
             return
         self._pump_due = True
@@ -419,7 +418,7 @@ class SimClient:
     # --- time -----------------------------------------------------------------------------------
 
     def _check(self) -> None:
-        """Heartbeats, and the end of patience with a silent node."""
+        """Send session heartbeats, and leave a server that has been silent for ``patience_ms``."""
         self.process.call_later(CHECK_MS, self._check)
         if self._end is None:
             return

@@ -1,4 +1,4 @@
-"""A whole cluster in virtual time: members, clients, faults, and the two phases of a run."""
+"""A simulated cluster with its servers, clients and faults, and the phases of a run."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ from tests.sim.zk_query_clients import AskingClient, ReadOnlyClient
 SETUP_US: Final = 30 * US_PER_S
 SETUP_TIMEOUT_MS: Final = 30_000
 ENOUGH_US: Final = 60 * US_PER_S
-"""They go on, if need be, until the plan's number of operations has been answered."""
+"""The time allowed after healing to complete the plan's ``operations_min``."""
 WRITABLE_US: Final = 8 * US_PER_S
-"""Ten election timeouts: every client must have completed a write this long after healing."""
+"""Ten election timeouts: the limit for serving clients or expiring sessions after healing."""
 CONVERGED_US: Final = 24 * US_PER_S
-"""Thirty election timeouts: all nodes at one index with one digest."""
+"""Thirty election timeouts: the limit for all members to reach the same index and digest."""
 ROOM_US: Final = 200 * US_PER_MS
-"""Ten ticks: a node has seen that its disk has room."""
+"""Ten ticks: the limit for a server to notice that its disk has free space again."""
 
 
 PAIRED: Final = frozenset({"holder", "restricted"})
-"""These come in pairs: one alone contends with nobody."""
+"""Programs that run on two clients, because a single client would have no competitor."""
 PlainClient = SimClient | LibraryClient | ZkClient
 Client = PlainClient | AppClient
 _CLIENTS: Final[dict[str, tuple[type[PlainClient], ...]]] = {
@@ -57,12 +57,12 @@ _CLIENTS: Final[dict[str, tuple[type[PlainClient], ...]]] = {
     "reader": (ReadOnlyClient,),
     "asker": (AskingClient,),
 }
-"""Programs that not every client can carry out. ZooKeeper has one word for a quota that is used up
-and for a disk that is full."""
+"""Programs that need particular client types. For example, ``limited`` cannot use a ZooKeeper
+client, which gets the same error code for an exceeded quota and a full disk."""
 
 
 class Cluster:
-    """Everything of one run."""
+    """The servers, clients, network and history of one run."""
 
     def __init__(self, plan: Plan, trace: Trace | None = None) -> None:
         self.plan = plan
@@ -70,7 +70,7 @@ class Cluster:
         self.network = Network(self.kernel, Conditions())
         self.disks_lie = False
         self.sabotage: Callable[[Member], None] = lambda _member: None
-        """Controls break a node here, when it has been built, to see that it is noticed."""
+        """Called for each new node. A control test breaks the node here and expects a failure."""
         self.history = History(clocks_within_bounds=not plan.wild_clocks)
         self.disk = DiskConditions()
         self.initial = [
@@ -97,8 +97,10 @@ class Cluster:
             self.nemesis.look()
 
     def addresses(self, node: int) -> tuple[str, str]:
-        """What a machine says of itself for peers and for clients; the last one that belongs to no
-        cluster at first says to clients what nobody can dial."""
+        """Return the peer and client addresses that a server advertises.
+
+        The last spare advertises a wildcard client address, which no client can dial.
+        """
         name, plan = host_name(node), self.plan
         if not plan.addresses:
             return name, ""
@@ -110,13 +112,13 @@ class Cluster:
         return [client for client in self.clients if not client.vanished]
 
     def running(self) -> list[Member]:
-        """Members whose process is up."""
+        """Members whose server is running."""
         return [member for member in self.members.values() if member.node is not None]
 
     # --- phases ---------------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """Start in good weather and make the nodes that the programs use."""
+        """Start the servers without faults, and create the initial znodes and accounts."""
         for member in self.members.values():
             member.start()
         intents = programs.setup(self.plan.keys) + level_2_programs.setup(self.plan.programs)
@@ -143,7 +145,7 @@ class Cluster:
                 self._set_up_account(change)
 
     def _is_complete(self) -> bool:
-        """All initial members and observers have joined and reached the plan's feature level."""
+        """Whether all initial members and observers have joined and have the plan's level."""
         members, plan = self._in_force(), self.plan
         return len(members) == plan.nodes + plan.observers and all(
             it.store is not None and it.store.machine.feature_level == plan.level for it in members
@@ -154,7 +156,7 @@ class Cluster:
         self._until(lambda: request.code == 0, SETUP_US, "set up accounts")
 
     def add_clients(self) -> None:
-        """One client per program in turn."""
+        """Start the clients, assigning the plan's programs to them in turn."""
         plan = self.plan
         for number in range(plan.clients):
             name = f"c{number + 1}"
@@ -236,7 +238,7 @@ class Cluster:
         return made[kind]()
 
     def suffer(self) -> None:
-        """The phase with faults."""
+        """Run the fault phase."""
         self.restore_conditions()
         if self.plan.wild_clocks:
             stream = self.kernel.streams.get("clocks")
@@ -246,20 +248,20 @@ class Cluster:
         self.nemesis.stop()
 
     def _set_clocks(self, rate_ppm: Callable[[], int]) -> None:
-        """The pace of every machine's clock, those of the clients too."""
+        """Set the clock rate of every server and client."""
         for one in (*self.members.values(), *self.clients):
             one.process.clock.rate_ppm = rate_ppm()
 
     def restore_conditions(self) -> None:
-        """What the plan has for the phase with faults."""
+        """Apply the plan's network and disk conditions for the fault phase."""
         self._set_conditions(self.plan.network, self.plan.disk)
 
     def heal(self) -> None:
-        """Undo every fault that lasts, but only for a random majority; good weather from now on."""
+        """End the faults for a random majority, and stop or isolate the other servers."""
         self.kernel.emit("nemesis", "heal")
         self._set_conditions(Conditions(), DiskConditions())
         self.network.heal_all()
-        if self.plan.wild_clocks:  # how long anything may take is promised for sound ones
+        if self.plan.wild_clocks:  # Time limits assume correct clocks.
             self._set_clocks(lambda: 0)
         for client in self.clients:
             client.process.resume()
@@ -272,10 +274,12 @@ class Cluster:
             banish(self, core)
 
     def _end_changes(self) -> None:
-        """A change of the membership that was asked for just now may need a voter whom the choice
-        of the majority would leave out; so what is under way ends first, if it can. The operator
-        hears that it has begun, not that it is over."""
-        if self.operator.has_lost_change:  # A link that was cut may deliver it only now.
+        """Wait, for a limited time, until pending membership changes have finished.
+
+        A recent change may need a voter that ``choose_core`` would leave out. The operator's reply
+        means only that the change has begun, so this also waits for joint configurations to end.
+        """
+        if self.operator.has_lost_change:  # A healed link may still deliver the change.
             self.kernel.run_until(self.kernel.now_us + 100 * US_PER_MS)
         end_us = self.kernel.now_us + PATIENCE_US
         self.kernel.run_while(self._is_changing, end_us)
@@ -287,7 +291,7 @@ class Cluster:
         )
 
     def _heal_rest(self) -> None:
-        """The others come back."""
+        """Heal the servers that ``heal`` left out."""
         self.kernel.emit("nemesis", "heal-rest")
         self.history.healed_us = self.kernel.now_us
         self.network.heal_all()
@@ -306,9 +310,11 @@ class Cluster:
                 member.writer.conditions = disk
 
     def survives_without(self, one: int) -> bool:
-        """Losing this node's disk now loses nothing: a majority of the voters is up without it, all
-        of one mind about who votes, each with every committed entry durable, and nobody has asked
-        for other voters."""
+        """Whether server ``one`` can lose its disk now without the loss of a committed entry.
+
+        A majority of the voters must be running without it, agree on who the voters are, and have
+        every committed entry on disk. No membership change may be pending.
+        """
         if self.operator.changes:
             return False
         last = self.committed()
@@ -324,20 +330,23 @@ class Cluster:
         return sum(m.key in voting for m in whole) > len(voting) // 2
 
     def committed(self) -> int:
-        """Index of the last entry that any node knows to be committed."""
+        """Return the highest index that any server knows to be committed."""
         commits = [int(m.node.raft.commit) for m in self.running() if m.node is not None]
         return max([len(self.history.log), *commits])
 
     def recover(self) -> None:
-        """After healing: progress for every client through the majority alone, then, with all nodes
-        back, the end of the sessions whose clients have gone, and one state everywhere."""
+        """Check that the cluster recovers after ``heal``. Raises Stuck if it does not.
+
+        First the healed majority alone must serve every client. Then the other servers return, the
+        sessions of dead clients must expire, and all members must reach the same state.
+        """
         clients = self.active()
         before = {client: client.writes_done + client.reads_done for client in clients}
 
         def waits() -> bool:
             return any(c.writes_done + c.reads_done == before[c] for c in clients)
 
-        # A client may have to try every machine, and each may let it wait.
+        # A client may have to try every server and wait ``patience_ms`` at each.
         tries_us = len(self.members) * self.plan.patience_ms * US_PER_MS
         self._until(lambda: not waits(), WRITABLE_US + tries_us, "serve every client")
         settled = Settled(self)
@@ -357,13 +366,16 @@ class Cluster:
         self.history.final_tree = self._in_force()[0].tree()
 
     def _check_configurations(self) -> None:
-        """Who is at one index has one configuration in force, however it came by it."""
+        """Check that the converged members all have the same membership."""
         known = {member.node.raft.membership for member in self._in_force() if member.node}
         require(len(known) == 1, "configurations-agree", f"in force at once: {known}")
 
     def _check_room(self) -> None:
-        """Every disk has room again, so every node takes writes again: it looks at each tick, and
-        the last ones came back perhaps less than a tick ago."""
+        """Check that every member accepts writes again, now that all disks have free space.
+
+        A server checks its disk once per tick, and the last disks may have been repaired less than
+        a tick ago, so this waits briefly.
+        """
         self.kernel.run_while(lambda: bool(self._refusing()), self.kernel.now_us + ROOM_US)
         refusing = self._refusing()
         require(not refusing, "full-disks-recover", f"nodes {refusing} refuse writes")
@@ -377,7 +389,7 @@ class Cluster:
         return done >= self.plan.operations_min
 
     def _orphans(self) -> list[int]:
-        """Open sessions of clients that have vanished, at any member."""
+        """Return the sessions of vanished clients that are still open on any member."""
         gone = [client.session for client in self.clients if client.vanished]
         return [
             session
@@ -387,14 +399,17 @@ class Cluster:
         ]
 
     def _in_force(self) -> list[Member]:
-        """The members of the configuration in force; who was removed need not follow."""
+        """Return the members of the current membership. A removed server need not catch up."""
         running = [m.node.raft for m in self.running() if m.node is not None]
         membership = max(running, key=lambda raft: raft.commit).membership
         return [self.members[member.id] for member in membership.members]
 
     def _has_converged(self) -> bool:
-        """Every member stands at one index with one digest, and nothing more is under way: who has
-        caught up is made a voter by entries that nobody asked for."""
+        """Whether all members are running with the same applied index, digest and last index.
+
+        The last index matters because the leader appends entries on its own, for example to promote
+        a learner that has caught up.
+        """
         members = self._in_force()
         states = {
             (member.store.machine.applied_index, member.digest.value, member.node.raft.last_index)
@@ -409,15 +424,14 @@ class Cluster:
             raise Stuck(f"no cluster to {what} within {within_us // US_PER_S} s: {self.describe()}")
 
     def close(self) -> None:
-        """The run is over: end what still runs in the clients' programs, all of them even if one
-        cannot be ended."""
+        """Cancel the remaining tasks of all apps, even if closing one of them fails."""
         with ExitStack() as ending:
             for client in self.clients:
                 if isinstance(client, AppClient):
                     ending.callback(client.close)
 
     def describe(self) -> str:
-        """One line per member, for reports."""
+        """Describe the state of every server and client, for a failure report."""
         parts = []
         for member in self.members.values():
             node = member.node

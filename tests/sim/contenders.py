@@ -55,7 +55,7 @@ class Simulation:
         self.until(lambda: len(events) >= before + 10)
 
     def stop(self):
-        """Cancel every turn, with the sessions left open. Returns the final tree."""
+        """Cancel every round, leave the sessions open, and return the final tree."""
         cluster = self.cluster
         for app in cluster.active():
             app.stopping = True
@@ -66,7 +66,7 @@ class Simulation:
 
 @pytest.fixture(params=range(2))
 def sim(request):
-    """A cluster that suffers every fault, in a seeded order."""
+    """A simulation that injects each of FAULTS once, in a seeded order."""
     draw = random.Random(request.param)
     faults = tuple(
         Fault(500 + 1_200 * n, kind, "leader", length_ms=300 if "all" in kind else 2_500, pick=n)
@@ -78,7 +78,7 @@ def sim(request):
 
 
 def timeout_s(app):
-    """Cancels one call in five at a random step."""
+    """Return a timeout that cancels one call in five at a random step."""
     return app.stream.uniform(0, 0.02) if app.stream.random() < 0.2 else math.inf
 
 

@@ -1,8 +1,8 @@
-"""Rules of the Raft core that hold from one call to the next, beside ``engine.raft_invariants``.
+"""Rules about consecutive states of one Raft node, in addition to ``engine.raft_invariants``.
 
-They notice a bug where it begins: a vote that is forgotten and not yet given twice, a node that
-raises terms and has not yet deposed anybody, a commit that no message vouched for and that happens
-to be right.
+They detect a bug before it violates a safety property. Examples are a forgotten vote that has not
+yet been cast twice, a term increase that has not yet deposed a leader, and a commit index that no
+message justified but that happens to be correct.
 """
 
 from __future__ import annotations
@@ -36,21 +36,21 @@ _CAMPAIGNS: Final = (Role.PRE_CANDIDATE, Role.CANDIDATE)
 
 
 class _Seen:
-    """What a running node was when it was last looked at."""
+    """The state of a running node at its last check, and what its recent messages allow."""
 
     def __init__(self, raft: Raft) -> None:
         self.grants: set[tuple[Key, Term]] = set()
-        """Who would vote for it, and in which term."""
+        """The pre-votes granted to the node, as (voter, term)."""
         self.commit_max: Index | None = None
-        """As far as the append that is being handled lets it commit."""
+        """The highest commit index that the AppendEntries being handled can justify."""
         self.heard = (Term(0), 0)
-        """A leader's term, and the tick at which it was last heard."""
+        """The term and the arrival tick of the latest message from a leader."""
         self.refuses: tuple[NodeId, int] | None = None
-        """A candidate that the request being handled must not help, and the grants to it before."""
+        """A candidate whose request must be refused, and the grants already queued for it."""
         self.note(raft)
 
     def is_like(self, raft: Raft) -> bool:
-        """Nothing that ``note`` keeps is another: most calls are ticks and heartbeats."""
+        """Whether the fields that ``note`` saves are unchanged, as after most calls."""
         return (
             raft.term == self.term
             and raft.vote == self.vote
@@ -66,13 +66,13 @@ class _Seen:
 
 
 class CoreRules:
-    """Watches every node from start to end. Raises InvariantViolation."""
+    """Checks these rules on every node. The methods raise InvariantViolation."""
 
     def __init__(self) -> None:
         self._seen: dict[Key, _Seen] = {}
 
     def started(self, key: Key, node: RaftNode) -> None:
-        """It starts on what its disk holds: the newest configuration of its log is in force."""
+        """Check that a starting node uses the newest configuration in its log."""
         raft = node._raft
         newest = _newest_configuration(raft)
         require(
@@ -83,7 +83,7 @@ class CoreRules:
         self._seen[key] = _Seen(raft)
 
     def delivered(self, key: Key, node: RaftNode, message: Any) -> None:
-        """A message is about to be handed in."""
+        """Record what a message allows the node to do, before the node handles it."""
         seen, raft = self._seen[key], node._raft
         seen.commit_max = None
         if isinstance(message, _FROM_LEADER):
@@ -99,7 +99,7 @@ class CoreRules:
             seen.refuses = (message.frm, _grants_to(raft, message.frm))
 
     def after(self, key: Key, node: RaftNode) -> None:
-        """Any call has returned."""
+        """Check the rules after any call into the node."""
         raft, seen = node._raft, self._seen[key]
         if seen.commit_max is not None:
             commit, verified = raft.log.commit, seen.commit_max
@@ -147,7 +147,7 @@ class CoreRules:
 
     def _check_newcomers(self, key: Key, raft: Raft, seen: _Seen) -> None:
         if not raft.is_leader or seen.role is not Role.LEADER:
-            return  # others may hear of several changes at once
+            return  # A follower may receive several changes at once.
         before = _keys((*seen.membership.members, *seen.membership.outgoing))
         strangers = _keys(raft.electorate.membership.voters) - before
         detail = f"{key} lets {sorted(strangers)} vote, who were no members before"
@@ -155,8 +155,11 @@ class CoreRules:
 
 
 def _must_refuse(raft: Raft, seen: _Seen, message: PreVoteRequest | VoteRequest) -> bool:
-    """It has just heard the leader of its term, which has not asked for this election, and knows
-    nothing to the contrary (a link that broke)."""
+    """Whether a follower must refuse this request because it has a live leader.
+
+    Otherwise a server that cannot reach the leader could depose it (Raft paper, section 6). The
+    rule does not apply to a leadership transfer, or after the link to the leader has broken.
+    """
     if not raft.config.check_quorum or raft.role is not Role.FOLLOWER or raft.leader == NO_NODE:
         return False
     if isinstance(message, VoteRequest) and message.transfer:
@@ -167,7 +170,7 @@ def _must_refuse(raft: Raft, seen: _Seen, message: PreVoteRequest | VoteRequest)
 
 
 def _grants_to(raft: Raft, candidate: NodeId) -> int:
-    """How many answers on their way help this candidate."""
+    """Count the queued responses that grant this candidate a vote or pre-vote."""
     return sum(
         message.granted
         for message in (*raft.messages, *raft.messages_after)
@@ -180,7 +183,7 @@ def _keys(members: tuple[Member, ...]) -> set[Key]:
 
 
 def _newest_configuration(raft: Raft) -> Membership | None:
-    """Of the entries on disk; None if none is there."""
+    """Return the newest configuration among the stored entries, or None if there is none."""
     newest, first = None, raft.log.first
     while first <= raft.log.last:
         for batch in raft.storage.slices(first, raft.log.last, _SCAN_BYTES):

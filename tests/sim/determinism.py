@@ -1,9 +1,9 @@
-"""A run is a function of its plan: every seed twice, in processes with different hash seeds.
+"""Check that runs are deterministic, by running each seed under two values of PYTHONHASHSEED.
 
     python -m tests.sim.determinism --seeds 1-200
 
-Exits 1 and names the seeds whose traces differ. What iterates over a set of strings, or looks at
-an address, shows up here.
+Exits with status 1 and lists the seeds whose traces differ. This finds code that depends on the
+order of a set of strings or on the address of an object.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ HASH_SEEDS: Final = ("1", "2")
 
 
 def hashes(seeds: Sequence[int], hash_seed: str, workers: int = 0) -> dict[int, str]:
-    """Trace hash of every seed."""
+    """Run the seeds and return the trace hash of each."""
     progress = Progress(len(seeds), f"PYTHONHASHSEED={hash_seed}")
     found = {}
     for result in run_all(seeds, workers, hash_seed):
@@ -32,12 +32,11 @@ def hashes(seeds: Sequence[int], hash_seed: str, workers: int = 0) -> dict[int, 
 
 
 def differing(one: dict[int, str], other: dict[int, str]) -> list[int]:
-    """Seeds of ``other`` that were another run in ``one``."""
+    """Return the seeds of ``other`` that have a different trace hash in ``one``."""
     return sorted(seed for seed, trace in other.items() if one.get(seed) != trace)
 
 
 def main() -> int:
-    """Parse the command line and compare."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.determinism")
     parser.add_argument("--seeds", type=seed_range, default=range(1, 201), metavar="A-B")
     parser.add_argument("--workers", type=int, default=0, help="processes; 0: one per core")

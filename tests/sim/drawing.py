@@ -1,7 +1,7 @@
-"""Draws a plan from a seed.
+"""Generates a random plan from a seed.
 
-Swarm selection: each kind of fault, each knob, each kind of weather is on in some runs and off in
-the rest, so that runs differ in kind and not only in order.
+Each kind of fault, knob and network condition is enabled in some plans and disabled in the rest
+(swarm testing). Runs therefore differ in which faults they combine, not only in their order.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ PHASE_CHANCE: Final = 0.3
 FAULTS_MAX: Final = 30
 LENGTH_MS_MIN: Final = 30
 OPERATIONS_MIN: Final = 100
-"""A run in which nothing happens proves nothing."""
+"""Every run must complete this many operations, because an idle run proves nothing."""
 BUSY_CHANCE: Final = 0.2
 HASTY_CHANCE: Final = 0.15
 PATIENCE_DELAYS: Final = 15
-"""A client that gives a node less than so many of the longest delays leaves it again and again: an
-attach, and a request that the leader has to settle, take that long."""
+"""Attaching a session and completing a write can take this many maximum network delays. A client
+with less patience keeps leaving servers before they can reply."""
 MORE_CHANCE: Final = 0.15
 NO_BOOT_ID_CHANCE: Final = 0.1
 MORE_LENGTH_MS: Final = 1_500
@@ -35,11 +35,12 @@ NEWCOMERS: Final = ("add", "promote", "replace")
 ADDED_BEFORE_MS: Final = 3_000
 WILD_FAULTS: Final = ("clock-rate", "clients", "isolate")
 WILD_TIMEOUT_MS: Final = 4_000
-"""Longer than the service's grace: a leader twice as fast then ends a session too early."""
+"""Longer than the expiry grace period, so a leader whose clock runs at double speed expires
+sessions too early."""
 WILD_LENGTH_MS: Final = 6_000
 THINK_MS_MAX: Final = 8_000
 ROLE_WEIGHTS: Final = {"any": 5, "leader": 3, "follower": 2, "learner": 1}
-"""Leaders are hit more often than chance would have it."""
+"""The weights of fault targets. They make leaders a more frequent target than chance would."""
 _KIB: Final = 1 << 10
 TINY: Final = {
     "max_slice_bytes": (1, 200, 2 * _KIB),
@@ -59,15 +60,14 @@ TINY: Final = {
     "part_bytes": (1, 200),
     "node_writes_in_flight": (2, 6),
 }
-"""Values of a knob that are far smaller than any operator's. Each is left alone in half of the
-plans."""
+"""Knob values far below production settings. Each knob keeps its default in half of the plans."""
 LARGE: Final = {
     "command_bytes": (1_000, 2_500),
     "step_operations": (1, 2, 3),
     "listed_names": (1, 2, 4),
     "slice_end_percent": (3, 15, 50),
 }
-"""Values of the knobs that make a request of modest size a large one."""
+"""Knob values that make the server treat a modest request as a large one."""
 CURRENT_CHANCE: Final = 0.8
 LARGE_CHANCE: Final = 0.85
 PROGRAM_CHANCE: Final = 0.8
@@ -80,7 +80,7 @@ ACCOUNT_LEAD_MS: Final = 10
 
 
 def draw(seed: int) -> Plan:
-    """The plan of a seed."""
+    """Return the complete plan for a seed."""
     plan = draw_at_level_1(seed)
     _draw_level_2(Streams(seed).get("plan/level-2"), plan)
     _draw_history_drops(Streams(seed).get("plan/history"), plan)
@@ -88,15 +88,17 @@ def draw(seed: int) -> Plan:
 
 
 def draw_at_level_1(seed: int) -> Plan:
-    """The same without observers, accounts and large requests."""
+    """Return the plan for a seed without observers, accounts and large requests."""
     plan = draw_usual(seed)
     _draw_more(Streams(seed).get("plan/more"), plan)
     return plan
 
 
 def _draw_level_2(stream: random.Random, plan: Plan) -> None:
-    """Most clusters start at the current level, with large requests, accounts and an observer. The
-    others start at level 1 and are upgraded."""
+    """Add an observer, accounts and large requests, each to most plans.
+
+    Most clusters start at the current feature level. The others start at level 1 and are upgraded.
+    """
     if stream.random() < OBSERVER_CHANCE:
         plan.observers = 1
         _shorten(plan)
@@ -114,7 +116,7 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
         plan.programs = ("user", *plan.programs)
         more += _draw_account_changes(stream, plan)
     if stream.random() < PROGRAM_CHANCE:
-        at = stream.randrange(3)  # A client's place decides which protocol it speaks.
+        at = stream.randrange(3)  # The position decides which client type runs the program.
         plan.programs = (*plan.programs[:at], "bulk", *plan.programs[at:])
         plan.clients += "user" in plan.programs
     plan.faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_ms))
@@ -128,8 +130,10 @@ def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
 
 
 def _shorten(plan: Plan) -> None:
-    """Most of a long run's cost is heartbeats, and another server adds half as many again. Such a
-    run has the same faults and operations in less time."""
+    """Compress a long plan's faults and operations into less simulated time.
+
+    Heartbeats are most of the cost of a long run, and an observer adds about half as many again.
+    """
     if plan.fault_ms >= SHORTENED_FROM_MS:
         for name in ("fault_ms", "think_ms", "snapshot_ms"):
             setattr(plan, name, int(getattr(plan, name) * SHORTENED_TO))
@@ -137,7 +141,7 @@ def _shorten(plan: Plan) -> None:
 
 
 def _draw_account_changes(stream: random.Random, plan: Plan) -> list[Fault]:
-    """Half of them come just before another fault, so that it finds them under way."""
+    """Draw account changes. Half come just before another fault, which may interrupt them."""
     found = []
     for _ in range(ACCOUNT_FAULTS):
         at_ms = stream.randrange(plan.fault_ms)
@@ -149,8 +153,10 @@ def _draw_account_changes(stream: random.Random, plan: Plan) -> list[Fault]:
 
 
 def _draw_more(stream: random.Random, plan: Plan) -> None:
-    """What runs have for themselves. It has a stream of its own, and comes last: the rest of the
-    plan is as it is without."""
+    """Add the less common programs, faults and settings to a plan from ``draw_usual``.
+
+    These choices use a separate random stream, so they do not alter those of ``draw_usual``.
+    """
     programs = tuple(name for name in MORE_PROGRAMS if stream.random() < MORE_CHANCE)
     plan.programs = (*programs, *plan.programs)
     plan.addresses = "directory" in programs
@@ -159,7 +165,7 @@ def _draw_more(stream: random.Random, plan: Plan) -> None:
     kinds = tuple(kind for kind in MORE_FAULTS if stream.random() < MORE_CHANCE)
     calm_ms, length_ms = plan.fault_ms // 5, MORE_LENGTH_MS
     more = draw_faults(stream, kinds, plan.fault_ms, calm_ms=calm_ms, length_ms=length_ms)
-    if plan.read_only:  # long enough for a node to give its quorum up
+    if plan.read_only:  # Cut links for long enough that a server becomes read-only.
         more += draw_faults(
             stream, ("isolate", "one-way"), plan.fault_ms, calm_ms=calm_ms, length_ms=CUT_OFF_MS
         )
@@ -168,8 +174,7 @@ def _draw_more(stream: random.Random, plan: Plan) -> None:
 
 
 def _draw_newcomers(stream: random.Random, plan: Plan) -> tuple[Fault, ...]:
-    """Who is to be added or put in another's place needs a machine, and who is to be promoted must
-    have been added."""
+    """Give membership faults what they need: a spare server, and an "add" before a "promote"."""
     if any(fault.kind in NEWCOMERS for fault in plan.faults):
         plan.spares = max(plan.spares, 1)
     return tuple(
@@ -181,8 +186,10 @@ def _draw_newcomers(stream: random.Random, plan: Plan) -> tuple[Fault, ...]:
 
 
 def draw_wild(seed: int) -> Plan:
-    """The plan of a seed under clocks that are beyond every bound, with more of what leans on
-    clocks: locks, and clients and leaders that are not heard."""
+    """Return the plan for a seed with clock rates far outside the supported bounds.
+
+    It has more of what depends on clocks: lock holders, and unreachable clients and servers.
+    """
     plan, stream = draw(seed), Streams(seed).get("plan/wild")
     plan.wild_clocks = True
     plan.session_timeout_ms = WILD_TIMEOUT_MS
@@ -193,7 +200,10 @@ def draw_wild(seed: int) -> Plan:
 
 
 def draw_usual(seed: int) -> Plan:
-    """The same without what few runs have: what a seed meant before there was more to draw."""
+    """Return the base plan for a seed, which the other ``draw`` functions extend.
+
+    Its random choices must stay stable, because tests and planted bugs record seeds.
+    """
     stream = Streams(seed).get("plan")
     plan = Plan(seed)
     plan.nodes = stream.choice((3, 3, 3, 3, 3, 3, 3, 5))
@@ -224,8 +234,11 @@ def draw_usual(seed: int) -> Plan:
 
 
 def _draw_pace(stream: random.Random, plan: Plan) -> None:
-    """Most runs are long and calm, so that time-outs, expiries and slow processes have their turn;
-    some are short and busy, for what needs many operations under way."""
+    """Choose the length of the run and the rate of requests.
+
+    Most runs are long and quiet, so that timeouts and expiries occur. Some are short and busy, to
+    find bugs that need many concurrent operations.
+    """
     plan.operations_min = OPERATIONS_MIN
     if stream.random() < BUSY_CHANCE:
         plan.depth = stream.choice((1, 2, 3))
@@ -240,7 +253,7 @@ def _draw_pace(stream: random.Random, plan: Plan) -> None:
 
 
 def _patience_ms(stream: random.Random, delay_us_max: int) -> int:
-    """Long enough to be served, but for a few runs in which clients come and go all the time."""
+    """Choose how long clients wait for a silent server. A few plans make it too short."""
     patience_ms = stream.choice((200, 600, 2_000))
     if stream.random() < HASTY_CHANCE:
         return patience_ms
@@ -255,8 +268,10 @@ def draw_faults(
     calm_ms: int = 0,
     length_ms: int = 0,
 ) -> tuple[Fault, ...]:
-    """Faults of these kinds, ``calm_ms`` apart in the mean, each lasting at most ``length_ms``; 0:
-    drawn as well."""
+    """Draw faults of these kinds, on average ``calm_ms`` apart and up to ``length_ms`` long.
+
+    If either argument is 0, its value is drawn too.
+    """
     calm_ms = calm_ms or max(200, fault_ms // stream.choice((8, 15, 25)))
     length_ms = length_ms or stream.choice((400, 1_500, 3_000))
     roles, weights = list(ROLE_WEIGHTS), list(ROLE_WEIGHTS.values())

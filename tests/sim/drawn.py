@@ -1,6 +1,6 @@
-"""New plans of Hypothesis's choice, others each night.
+"""Runs plans that Hypothesis generates, for the nightly search.
 
-Those of seeds are of the swarm's making; these are put together from all that a plan can have.
+These combine the fields of a plan freely, whereas ``drawing`` follows fixed proportions.
 """
 
 from __future__ import annotations
@@ -21,18 +21,20 @@ from tests.sim.tally import Tally
 from tests.sim.workers import run_job
 
 SECONDS_MAX: Final = 120
-"""No other plan is begun after so long."""
+"""No new plan starts after this many seconds."""
 
 
 class Enough(Exception):  # noqa: N818 (not an error)
-    """Ends the drawing of plans: one has failed, or the time is over."""
+    """Stops Hypothesis when a plan has failed or the time is up."""
 
 
 def look(
     seed: int, count: int, run: Callable[[Plan], Result] = run_job, seconds_max: float = SECONDS_MAX
 ) -> Tally:
-    """Run ``count`` plans drawn from ``seed``, until one fails: that one is shrunk, and the tally
-    has the smaller one's run as well."""
+    """Run up to ``count`` plans generated from ``seed``, and stop at the first failure.
+
+    A failing plan is shrunk, and the tally includes the run of the shrunk plan too.
+    """
     tally, end_s = Tally(), time.monotonic() + seconds_max
 
     @seeded(seed)
@@ -45,7 +47,7 @@ def look(
     )
     @given(plans())
     def hold(plan: Plan) -> None:
-        # Hypothesis asks for the last one once more, to see whether it ends alike.
+        # Hypothesis replays the example that raised Enough, which must not run a second time.
         if not tally.failed and time.monotonic() < end_s:
             tally.add(run(plan))
         if tally.failed or time.monotonic() >= end_s:

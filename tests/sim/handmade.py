@@ -1,4 +1,4 @@
-"""Small histories made by hand: a log and the operations that go with it, right unless changed."""
+"""Builds small valid histories, which the tests of checkers then alter to make them wrong."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ SECRET_HASH = bytes(32)
 
 
 def entry(index: int, fields: tuple[Any, ...], *, term: int = 1) -> Committed:
-    """One command of the log, stamped with a time that grows with the index."""
+    """Return a command entry whose timestamps grow with its index."""
     stamp = struct.pack(">QQ", 1_000_000 + index, index)
     return Committed(index, term, 0, stamp + msgpack.packb(fields))
 
 
 class Handmade:
-    """A legal history that grows step by step; one session, one operation at a time."""
+    """Builds a valid history, with one session and one operation at a time."""
 
     def __init__(self) -> None:
         self.history = History()
@@ -32,7 +32,7 @@ class Handmade:
         self.session = 0
         self.seq = 0
         self.who: tuple[tuple[str, str], ...] | None = None
-        """What the session's client has proven."""
+        """The identities that the session's client has proven."""
 
     def open_session(self) -> int:
         """Open the session that later writes belong to."""
@@ -41,13 +41,13 @@ class Handmade:
         return self.session
 
     def expire_session(self) -> int:
-        """End the session from the service's side."""
+        """Expire the session, as the leader would."""
         return self._commit((EXPIRE_SESSION, self.session, 1, 0, 0, None, {}))
 
     def change_accounts(
         self, arguments: dict[str, Any], edits: list[tuple[bytes, bytes | None]]
     ) -> AccountRequest:
-        """An operator's request that is sent, committed as these edits, and acknowledged."""
+        """Record an operator's request that is committed as these edits and acknowledged."""
         request = AccountRequest(arguments, self._tick(), code=0, body=("",))
         self._tick()
         self._commit(
@@ -66,7 +66,7 @@ class Handmade:
         return index
 
     def write(self, kind: str, number: int, *args: Any) -> Op:
-        """A write that is invoked, committed and answered."""
+        """Record a write that is invoked, committed and answered."""
         self.seq += 1
         op = Op("c1", self.session, self.seq, kind, args, invoke_us=self._tick())
         op.revision = self._commit(
@@ -77,23 +77,20 @@ class Handmade:
         return self._complete(op)
 
     def create(self, path: str, data: bytes = b"", mode: int = 0) -> Op:
-        """Create a node."""
         return self.write("create", CREATE, path, data, WORLD, mode, 0)
 
     def set(self, path: str, data: bytes, version: int = -1) -> Op:
-        """Set a node."""
         return self.write("set", SET, path, data, version)
 
     def delete(self, path: str, version: int = -1) -> Op:
-        """Delete a node."""
         return self.write("delete", DELETE, path, version)
 
     def multi(self, *operations: tuple[Any, ...]) -> Op:
-        """All or nothing; operations as in the log."""
+        """Record a transaction. ``operations`` are in the log's format."""
         return self.write("multi", MULTI, operations)
 
     def get(self, path: str) -> Op:
-        """A linearizable read of the present state."""
+        """Record a linearizable read of the current state."""
         op = Op("c2", 0, 0, "get", (path,), invoke_us=self._tick(), revision=self.model.index)
         op.code, op.body = self.model.tree.read("get", path)
         return self._complete(op)

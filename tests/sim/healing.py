@@ -1,7 +1,7 @@
-"""Which majority is healed first, and what becomes of the rest meanwhile.
+"""Chooses the majority that is healed first, and keeps the other servers unavailable.
 
-A cluster promises to go on whenever a majority of its voters runs and can talk. So a random one is
-healed, progress is demanded of it alone, and only then do the others come back.
+A cluster must make progress whenever a majority of its voters is running and connected. A run
+therefore heals a random majority, requires progress from it alone, and only then heals the rest.
 """
 
 from __future__ import annotations
@@ -19,12 +19,15 @@ if TYPE_CHECKING:
 
 
 class Stuck(AssertionError):  # noqa: N818 (names the finding)
-    """Healed, and still no progress."""
+    """The cluster made no progress although no fault prevented it."""
 
 
 def choose_core(cluster: Cluster) -> list[int]:
-    """Machines that must be able to go on by themselves, chosen by ``plan.core``; all of them if no
-    smaller set is (a change of the membership may be half done, disks may have been lost)."""
+    """Choose servers that must be able to make progress alone, using ``plan.core`` as the seed.
+
+    The result is all servers if no smaller set is found, which can happen during a membership
+    change or after a disk was wiped.
+    """
     stream = random.Random(cluster.plan.core)
     order = sorted(cluster.members)
     stream.shuffle(order)
@@ -37,9 +40,13 @@ def choose_core(cluster: Cluster) -> list[int]:
 
 
 def _can_lead(one: Member, core: list[Member], committed: int) -> bool:
-    """Those in the core can elect it: its log is complete, and in its configuration (both, if that
-    is joint) a majority has no better one. They can do without the others even if a joining learner
-    becomes a voter just now: who is lost counts as alive for an election timeout."""
+    """Whether the servers in ``core`` can elect ``one`` and continue without the others.
+
+    Its log must have every committed entry, and a majority of its voters (of both sets, in a joint
+    configuration) must be in ``core`` with logs that are no newer. The majority must also survive
+    the promotion of joining learners, because the leader considers an unreachable server alive for
+    an election timeout and may still promote it.
+    """
     view = one.durable(one.key)
     if view is None or view.last_index() < committed:
         return False
@@ -54,7 +61,7 @@ def _can_lead(one: Member, core: list[Member], committed: int) -> bool:
 
 
 def _position(member: Member) -> tuple[int, int]:
-    """(term, index) of the last durable entry."""
+    """Return the (term, index) of the last durable entry."""
     view = member.durable(member.key)
     if view is None:
         return (0, 0)
@@ -65,9 +72,12 @@ def _position(member: Member) -> tuple[int, int]:
 
 
 class Settled:
-    """A leader that a healed majority follows, before the others come back. Nothing is wrong from
-    then on, so nobody may depose it; unless one comes back who knows of a later term, leadership
-    is being handed over, or the membership still changes: perhaps to one without it."""
+    """Checks that the servers that are healed last do not depose the healed majority's leader.
+
+    The check is skipped if a change of leader would be legitimate: some server knows a later term,
+    a leadership transfer is in progress, the leader is not a voter in a settled membership, or the
+    membership changes afterwards.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         leaders = [member for member in cluster.running() if member.leads]
@@ -84,7 +94,7 @@ class Settled:
         self._membership = _membership(self._leader)
 
     def check(self) -> None:
-        """At the end of the run."""
+        """Check, at the end of the run, that the leader still leads in the same term."""
         leader = self._leader
         if leader is not None and _membership(leader) == self._membership:
             require(
@@ -96,7 +106,7 @@ class Settled:
 
 
 def _term(member: Member) -> int:
-    """The newest term that the machine knows of."""
+    """Return the server's current term, from its disk if it is not running."""
     if member.node is not None:
         return int(member.node.raft.term)
     view = member.durable(member.key)
@@ -112,7 +122,7 @@ def _membership(member: Member | None) -> Membership | None:
 
 
 def banish(cluster: Cluster, core: list[int]) -> None:
-    """The others are down, or up and unreachable for everybody."""
+    """Crash each server outside ``core``, or isolate it from all servers and clients."""
     stream = random.Random(cluster.plan.core + 1)
     names = [member.process.name for member in cluster.members.values()]
     names += [client.process.name for client in cluster.clients]

@@ -1,6 +1,6 @@
-"""What clients asked for and what they were told: the input of every checker.
+"""The record of a run's requests, replies and committed log, which is the input of all checkers.
 
-One virtual clock stamps everything, so that real-time order is exact.
+All timestamps come from one virtual clock, so their real-time order is exact.
 """
 
 from __future__ import annotations
@@ -13,12 +13,16 @@ from typing import Any, Final, NamedTuple
 WRITE_KINDS: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "close"})
 UNKNOWN_REVISION: Final = -1
 FINAL_READER: Final = "final"
-"""The client that reads counters and sequences when everything else has ended."""
+"""The name of the client that reads the counter and the sequential znodes at the end of a run."""
 
 
 class Outcome(Enum):
-    """OK: the service answered, with a result or with a refusal decided by the log or a read.
-    FAIL: it certainly did not happen and left no entry. INFO: nobody knows."""
+    """What a client knows about an operation, in Jepsen's terms.
+
+    - OK: the server answered with a result, or with an error that the replicated state decided.
+    - FAIL: the operation certainly did not happen and has no log entry.
+    - INFO: the outcome is unknown.
+    """
 
     OK = "ok"
     FAIL = "fail"
@@ -26,8 +30,10 @@ class Outcome(Enum):
 
 
 class Login(NamedTuple):
-    """A credential that a client presented, and the reply. ``attached`` is the revision at which
-    its session had come to that server."""
+    """A credential that a client presented, and the reply.
+
+    ``attached`` is the revision at which the client's session attached to that server.
+    """
 
     client: str
     scheme: str
@@ -50,7 +56,7 @@ class AccountRequest:
 
     @property
     def token(self) -> str:
-        """The token that it has created; empty if there is none or no reply has named it."""
+        """The token that this request created, or "" if no reply contained one."""
         return str(self.body[0]) if self.code == 0 and "action" in self.arguments else ""
 
 
@@ -58,8 +64,10 @@ class AccountRequest:
 class Op:
     """One operation of one client.
 
-    ``kind``: one of WRITE_KINDS (then ``seq`` ≥ 1 if it was sent) or get, exists, children, sync.
-    ``args``: as in the request, in its order. ``revision``: the index the reply names, if known.
+    ``kind`` is one of WRITE_KINDS or a read, such as get, exists, children or sync. ``seq`` is the
+    sequence number of a native write that was sent, and otherwise 0. ``args`` are the request's
+    arguments in order. ``revision`` is the revision in the reply, if it is known.
+
     Invariant: complete_us ≥ invoke_us once complete.
     """
 
@@ -76,15 +84,15 @@ class Op:
     revision: int = 0
     body: tuple[Any, ...] = ()
     who: tuple[tuple[str, str], ...] = ()
-    """(scheme, id) of what its client had proven."""
+    """The identities that the client had proven, as (scheme, id)."""
     logins: tuple[Login, ...] = ()
-    """The last login of each connection that it was sent on, if its client logs in."""
+    """The last login on each connection that carried the operation, if the client logs in."""
     sent_again: bool = False
-    """Its place among its session's requests is that of the last time it was sent."""
+    """Whether the request was resent, so that later requests of its session may have overtaken it.
+    """
 
     @property
     def is_write(self) -> bool:
-        """It would be an entry of the log."""
         return self.kind in WRITE_KINDS
 
     def __str__(self) -> str:
@@ -96,7 +104,7 @@ class Op:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """One entry of the committed log. ``kind``: 0 command, 1 empty, 2 membership."""
+    """An entry of the committed log. ``kind`` is 0 (command), 1 (no-op) or 2 (membership)."""
 
     index: int
     term: int
@@ -106,29 +114,29 @@ class Committed:
 
 @dataclass(slots=True)
 class SessionLife:
-    """What a client knows of one session: evidence for the expiry rules.
+    """What a client knows about one session, as evidence for the expiry rules.
 
-    ``confirmed_us``: send time of the last heartbeat (or other request) the service confirmed.
-    ``told_expired_us``: when the client was told that the session has ended, −1 if never.
-    ``hold_until_us``: until when the client believed that nobody else could have what it holds.
+    - ``confirmed_us``: when it sent the last heartbeat or request that a server confirmed.
+    - ``told_expired_us``: when it learned that the session had expired, or −1.
+    - ``hold_until_us``: until when it considered its locks valid.
     """
 
     session: int
     timeout_ms: int
     secret: bytes = b""
-    """With it anybody may ask after its writes; empty where the wire has no such question."""
+    """The secret needed to query the session's write results. Empty for ZooKeeper clients."""
     confirmed_us: int = -1
     told_expired_us: int = -1
     hold_until_us: int = -1
     is_numbered: bool = True
-    """Its writes carry numbers of the client's; ZooKeeper's do not."""
+    """Whether the client assigns sequence numbers to its writes. ZooKeeper clients do not."""
     gone_us: int = -1
-    """When its client died for good, −1 if it has not."""
+    """When the client died permanently, or −1."""
 
 
 @dataclass(slots=True)
 class Repeat:
-    """An answered write that was sent again under its number, and what it was told then."""
+    """An answered write that was resent with the same sequence number, and the new reply."""
 
     op: Op
     code: int
@@ -137,8 +145,11 @@ class Repeat:
 
 
 class Fate(NamedTuple):
-    """What a node said became of a numbered write. ``outcome``: applied (the rest is its answer),
-    not applied, not yet, or unknown."""
+    """A server's reply to a query for the result of a write.
+
+    ``outcome`` is applied, not applied, not yet or unknown. For an applied write, the remaining
+    fields are its reply.
+    """
 
     session: int
     seq: int
@@ -149,12 +160,14 @@ class Fate(NamedTuple):
 
 
 class Asked(NamedTuple):
-    """A client sent a request about watches.
+    """A request that sets, checks or removes watches.
 
-    ``what``: watch, list_watch or unwatch (``xid`` is the stream's); on ZooKeeper's wire get,
-    exists or children (if they arm a watch), add_watch, and set_watches, whose ``armed`` are
-    (table, path). ``mode``: 1 persistent, 2 recursive. ``since``: the revision after which what
-    happened is wanted, −1 for none.
+    For a native client, ``what`` is watch, list_watch or unwatch, and ``xid`` identifies the
+    stream. For a ZooKeeper client, it is get, exists or children (with a watch), add_watch,
+    checkWatches, removeWatches, or set_watches, which lists (table, path) pairs in ``armed``.
+
+    ``mode`` is 1 for persistent and 2 for recursive. For checkWatches and removeWatches it is a key
+    of ``zk_watches.KINDS``. ``since`` is the revision to resume after, or −1.
     """
 
     xid: int
@@ -167,7 +180,7 @@ class Asked(NamedTuple):
 
 
 class Replied(NamedTuple):
-    """The answer to ``xid`` arrived. ``complete``: False if more frames of it follow."""
+    """The reply to request ``xid``. ``complete`` is False if more frames follow."""
 
     xid: int
     code: int
@@ -176,9 +189,9 @@ class Replied(NamedTuple):
 
 
 class Pushed(NamedTuple):
-    """A message of a stream arrived.
+    """A message of a watch stream.
 
-    ``changes``: (kind, path, stat, data, prev_stat, prev_data) for each.
+    Each item of ``changes`` is (kind, path, stat, data, prev_stat, prev_data).
     """
 
     xid: int
@@ -189,7 +202,7 @@ class Pushed(NamedTuple):
 
 
 class Ended(NamedTuple):
-    """The service ended a stream, with an error."""
+    """The server cancelled a watch stream with an error."""
 
     xid: int
     revision: int
@@ -197,7 +210,7 @@ class Ended(NamedTuple):
 
 
 class Fired(NamedTuple):
-    """A watch without a stream fired. ``revision`` −1: found when watches were set again."""
+    """A ZooKeeper watch event. ``revision`` is −1 if setting watches again triggered it."""
 
     kind: int
     path: str
@@ -206,7 +219,7 @@ class Fired(NamedTuple):
 
 @dataclass(slots=True)
 class Transcript:
-    """What one connection carried about watches, in the order its client sent and received it."""
+    """The watch traffic of one connection, in the order in which the client saw it."""
 
     client: str
     items: list[Asked | Replied | Pushed | Ended | Fired] = field(default_factory=list)
@@ -214,11 +227,11 @@ class Transcript:
 
 @dataclass(slots=True)
 class Subscription:
-    """What a program heard through the client library's stream, across connections.
+    """What an app received from one watch stream of the client library, across reconnects.
 
-    ``heard``: (revision, changes as in Pushed), or (revision, None) where a listing of everything
-    took the place of changes. ``established_us``: when the program was told that the service
-    listens, −1 if never. ``seen``: (how many were heard, revision of a read answered then).
+    - ``heard``: (revision, changes as in Pushed), or (revision, None) for a full listing.
+    - ``established_us``: when the app learned that the watch was established, or −1.
+    - ``seen``: after each sync, (the length of ``heard``, the sync's revision).
     """
 
     client: str
@@ -228,16 +241,17 @@ class Subscription:
     established_us: int = -1
     heard: list[tuple[int, tuple[tuple[Any, ...], ...] | None]] = field(default_factory=list)
     listings: dict[int, dict[str, tuple[bytes | None, bytes]]] = field(default_factory=dict)
-    """Revision → path → (data, stat) of each listing that was heard."""
+    """The contents of each listing, as revision → path → (data, stat)."""
     seen: list[tuple[int, int]] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class Holding:
-    """One hold that a lock or an election granted, as its holder knows it.
+    """One hold of a lock or leadership, as its holder saw it.
 
-    ``path``: the holder record. ``acted_us``: when the holder, having asked whether it still
-    held, acted on it without further protection. ``over_us``: when it gave up or noticed, or −1.
+    - ``path``: the znode that records the holder.
+    - ``acted_us``: the times at which the holder checked ``is_held`` and acted without a guard.
+    - ``over_us``: when the holder began to release the hold or noticed its loss, or −1.
     """
 
     client: str
@@ -248,12 +262,12 @@ class Holding:
     acted_us: list[int] = field(default_factory=list)
     over_us: int = -1
     was_lost: bool = False
-    """It was over before its holder gave it up."""
+    """Whether the hold was lost before the holder released it."""
 
 
 @dataclass(slots=True)
 class Sighting:
-    """Somebody looked who holds: (data, token, session)."""
+    """The holder of a lock or leadership, as a client read it."""
 
     client: str
     path: str
@@ -263,7 +277,7 @@ class Sighting:
 
 
 class Counted(NamedTuple):
-    """What a node said, for its operator, that its tree holds at a revision."""
+    """The numbers of znodes and ephemeral znodes that server ``node`` reported at a revision."""
 
     node: int
     revision: int
@@ -273,44 +287,43 @@ class Counted(NamedTuple):
 
 @dataclass(slots=True)
 class History:
-    """Everything one run leaves for the checkers."""
+    """Everything that one run records for the checkers."""
 
     ops: list[Op] = field(default_factory=list)
     log: list[Committed] = field(default_factory=list)
     applied_us: dict[int, int] = field(default_factory=dict)
-    """When an index was first applied by any node."""
+    """When each index was first applied on any server."""
     healed_us: int = -1
-    """From when on no fault was left, −1: it did not come to that."""
+    """When the last fault was healed, or −1 if the run ended earlier."""
     over_us: int = -1
     """When the run ended."""
     final_tree: dict[str, tuple[bytes, bytes]] | None = None
-    """Path → (data, stat) of all nodes when everything had converged."""
+    """Path → (data, stat) of every znode after the cluster converged."""
     breaches: list[str] = field(default_factory=list)
-    """What clients saw that no service may do, however the log explains it."""
+    """Protocol violations that clients saw. They are errors whatever the log contains."""
     sessions: dict[int, SessionLife] = field(default_factory=dict)
     repeats: list[Repeat] = field(default_factory=list)
     fates: list[Fate] = field(default_factory=list)
-    """What nodes said of writes that they were asked after."""
+    """The replies to queries for the results of writes."""
     transcripts: list[Transcript] = field(default_factory=list)
     subscriptions: list[Subscription] = field(default_factory=list)
     clocks_within_bounds: bool = True
-    """No clock of the run was further off than the contract allows."""
+    """Whether all clock rates stayed within the bounds that the guarantees assume."""
     holdings: list[Holding] = field(default_factory=list)
     sightings: list[Sighting] = field(default_factory=list)
     counts: list[Counted] = field(default_factory=list)
     account_requests: list[AccountRequest] = field(default_factory=list)
     logins: list[Login] = field(default_factory=list)
     reached: Counter[str] = field(default_factory=Counter)
-    """Situations that clients know themselves to have been in (see ``run.SITUATIONS``)."""
+    """Counts of the situations that only clients can detect (see ``run.SITUATIONS``)."""
     replay: Any = None
-    """``replay.replay_of`` keeps here what it has worked out. Not ``object``: a compiled dataclass
-    cannot name that."""
+    """The cache of ``replay.replay_of``. A compiled dataclass cannot have the type ``object``."""
 
     def breach(self, rule: str, what: object) -> None:
-        """A client saw what no service may do."""
+        """Record a protocol violation that a client saw."""
         self.breaches.append(f"clients/{rule}: {what}")
 
     def gone(self, session: int, now_us: int) -> None:
-        """The client of this session has died for good."""
+        """Record that the client of this session has died permanently."""
         if session in self.sessions:
             self.sessions[session].gone_us = now_us

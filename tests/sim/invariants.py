@@ -1,9 +1,9 @@
-"""What must hold after every event, whatever goes wrong.
+"""The invariants that are checked after every event, under any faults.
 
-Raft's properties are checked by ``engine.raft_invariants``; this module reports the events, by
-standing between each driver and its RaftNode (``watched``), and adds what spans core and store:
-applied never beyond durable or committed, one committed log for all, equal digests at equal
-indexes.
+``engine.raft_invariants`` checks Raft's properties. This module feeds it by putting a
+``WatchedNode`` between each driver and its RaftNode. It also checks the rules that span Raft and
+the store: a server applies only durable, committed entries, all servers apply the same log, and
+digests are equal at equal indexes.
 """
 
 from __future__ import annotations
@@ -26,41 +26,37 @@ if TYPE_CHECKING:
 
 
 class DurableView:
-    """A node's log as the Raft checker wants to see it."""
+    """A server's durable log, in the interface that the Raft checker expects."""
 
     def __init__(self, log: RaftLog) -> None:
         self._log = log
 
     @property
     def hard_state(self) -> HardState:
-        """Durable term and vote."""
         return self._log.initial_state()[0]
 
     @property
     def membership(self) -> Membership:
-        """Newest durable configuration."""
+        """The newest durable configuration."""
         return self._log.initial_state()[1]
 
     @property
     def marker(self) -> SnapshotMeta | None:
-        """What the log starts after."""
+        """The snapshot after which the log starts, if any."""
         return self._log.initial_state()[2]
 
     def first_index(self) -> Index:
-        """See coord.raft.storage."""
         return self._log.first_index()
 
     def last_index(self) -> Index:
-        """See coord.raft.storage."""
         return self._log.last_index()
 
     def term(self, index: Index) -> Term | None:
-        """See coord.raft.storage."""
         return self._log.term(index)
 
 
 class Invariants:
-    """Watches all members. Every method raises InvariantViolation by name."""
+    """Checks all members. A failed check raises InvariantViolation with the invariant's name."""
 
     def __init__(self, history: History, members: dict[int, Member]) -> None:
         self._history = history
@@ -68,7 +64,7 @@ class Invariants:
         self.checker = ClusterChecker(self._durable)
         self.rules = CoreRules()
         self.reached: Counter[str] = Counter()
-        """What nodes went through (see ``run.SITUATIONS``)."""
+        """Counts of the situations that servers reached (see ``run.SITUATIONS``)."""
         self._terms: set[int] = set()
         self._configured: set[int] = set()
         """Node ids in the newest configuration applied anywhere."""
@@ -79,10 +75,10 @@ class Invariants:
     def _durable(self, key: Key) -> DurableView | None:
         return self._members[key[0]].durable(key)
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- Raft events ----------------------------------------------------------------------------
 
     def started(self, member: Member, node: Node) -> None:
-        """A node has been built on what its disk holds; nothing has been called yet."""
+        """Check a node that was just built from its disk, and wrap its RaftNode."""
         key, raft = member.key, node.raft
         self.checker.started(key, raft)
         self.rules.started(key, raft)
@@ -94,22 +90,21 @@ class Invariants:
         node.driver.applier.raft = node.driver.snapshots.raft = node.raft
 
     def stopped(self, member: Member) -> None:
-        """It died."""
         self.checker.stopped(member.key)
 
     def note_handed(self, key: Key, entries: list[LogSlice]) -> None:
-        """Entries go to the disk, perhaps over others."""
+        """Count a truncation if the entries passed to the log writer overwrite earlier ones."""
         self.reached["log cut off"] += entries[0].first <= self._handed.get(key, 0)
         self._handed[key] = entries[-1].last
 
     def sent(self, member: Member, message: Any) -> None:
-        """A Raft message leaves a node."""
+        """Check a Raft message that a server is about to send."""
         self.checker.sent(member.key, message)
 
     # --- apply ----------------------------------------------------------------------------------
 
     def applying(self, member: Member, slices: list[LogSlice], now_us: int) -> None:
-        """Entries go into a state machine: they must be the committed log's next ones."""
+        """Check entries that are about to be applied against the committed log, or extend it."""
         log = self._history.log
         for batch in slices:
             for at, payload in enumerate(batch.payloads, batch.first):
@@ -141,7 +136,7 @@ class Invariants:
         self._configured = known
 
     def ended(self) -> None:
-        """The run is over: what nodes count themselves."""
+        """At the end of the run, count the situations that the servers' final state shows."""
         for member in self._members.values():
             if member.node is not None and member.store is not None:
                 level = member.store.machine.feature_level
@@ -151,7 +146,7 @@ class Invariants:
                 self.reached["digests compared"] += bool(member.store.machine.digests)
 
     def check(self, member: Member) -> None:
-        """After an event of one node."""
+        """Check a server's applied index and digest after one of its events."""
         node = member.node
         if node is None or member.store is None:
             return

@@ -1,4 +1,4 @@
-"""Plans in files: those that once failed and must hold for ever, and those that fail now."""
+"""Saves and loads plan files, both regressions and new failures."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from tests.sim.run import Result
 ROOT: Final = Path(__file__).resolve().parents[2]
 REGRESSIONS: Final = Path(__file__).parent / "regressions"
 FAILED: Final = ROOT / ".sim"
-"""Where plans go that failed just now. Not under version control."""
+"""The directory for newly failed plans. It is not under version control."""
 
 
 def load(path: Path) -> list[Plan]:
-    """The plans of a file: one plan, or what it ``found`` and ``plans``. Raises ValueError."""
+    """Load a file that has one plan, or a list under the key ``plans``. Raises ValueError."""
     data = json.loads(path.read_text(encoding="utf-8"))
     if not isinstance(data, dict):
         raise ValueError(f"{path}: neither a plan nor a file of plans")
@@ -27,15 +27,17 @@ def load(path: Path) -> list[Plan]:
 
 
 def corpus() -> Iterator[tuple[str, Plan]]:
-    """Every plan that ever failed, with the name of its file."""
+    """Yield every regression plan with the name of its file."""
     for path in sorted(REGRESSIONS.glob("*.json")):
         for plan in load(path):
             yield path.stem, plan
 
 
 def keep(plan: Plan, found: str) -> Path:
-    """Write a plan that failed, in the form of a regression file: to keep it, move it there and
-    say what it found."""
+    """Save a failed plan in FAILED, in the format of a regression file.
+
+    To make it a regression, move the file to REGRESSIONS and describe the bug in ``found``.
+    """
     FAILED.mkdir(exist_ok=True)
     digest = hashlib.blake2b(to_json(plan).encode(), digest_size=6).hexdigest()
     path = FAILED / f"{digest}.json"
@@ -45,10 +47,10 @@ def keep(plan: Plan, found: str) -> Path:
 
 
 def report(result: Result) -> str:
-    """A failed run and the one command that shows it again."""
+    """Describe a failed run and how to replay it. Saves the plan if its seed does not suffice."""
     if result.is_drawn:
         return result.report()
     path = keep(result.plan, result.problems[0])
-    with suppress(ValueError):  # Started elsewhere: the whole path is what helps.
+    with suppress(ValueError):  # Outside the working directory, keep the absolute path.
         path = path.relative_to(Path.cwd())
     return result.report(f"python -m tests.sim --plan {path} --trace")

@@ -1,8 +1,8 @@
-"""Kills at named points of a node's work, in step with it instead of at random times.
+"""Kills servers at named points in their work instead of at random times.
 
-The points are reached in the product's own objects, which the harness stands around: the log
-writer, the state machine's apply, a client's link, the answers of long work. At a point the
-process ends as by kill -9 (or the machine loses power) with everything exactly as it stands.
+The harness reports these points from the log writer and from wrappers around the state machine,
+client connections and the completion of background work. At a point, the process stops immediately,
+as after ``kill -9`` or a power loss.
 """
 
 from __future__ import annotations
@@ -24,19 +24,24 @@ POINTS: Final = (
     "before-answer",
     "after-answer",
 )
-"""start: nothing opened yet. durable: a log transaction. apply: between commit and apply, and
-between apply and everything that follows from it. reply: to a client. answer: of long work, which
-is a snapshot taken, verified or installed."""
+"""The points at which a server can be killed.
+
+- start: before the store is opened.
+- durable: around the moment when a log transaction becomes durable.
+- apply: around the application of committed entries to the state machine.
+- reply: before bytes are written to a client.
+- answer: around the completion callback of background work, such as taking a snapshot.
+"""
 
 QUIET_MS_MIN: Final = 40
 QUIET_MS_MAX: Final = 240
 DOWN_MS_MAX: Final = 120
 PATIENCE_MS: Final = 400
-"""After waiting so long for the wanted point any other will do."""
+"""If no server reaches the chosen point within this time, any point but "start" is used."""
 
 
 class Killer:
-    """Ends one process after another, each at the point whose turn it is."""
+    """Kills ``wanted`` processes one after another, each at a randomly chosen point."""
 
     def __init__(self, cluster: Cluster, wanted: int) -> None:
         self.fired: Counter[str] = Counter()
@@ -52,7 +57,6 @@ class Killer:
 
     @property
     def done(self) -> bool:
-        """Enough kills."""
         return self.fired.total() >= self._wanted
 
     def _points_of(self, node: int) -> Callable[[str], None]:
@@ -75,7 +79,7 @@ class Killer:
         raise Killed(point, power=self._stream.randrange(5) == 0)
 
     def _choose(self) -> None:
-        """Which point is next, and when; what leads to it is made to happen."""
+        """Choose the next point and a delay. An "answer" point needs snapshots to be reached."""
         self._next = self._stream.choice(POINTS)
         quiet_us = self._stream.randrange(QUIET_MS_MIN, QUIET_MS_MAX) * US_PER_MS
         self._quiet_until_us = self._kernel.now_us + quiet_us

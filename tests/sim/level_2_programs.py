@@ -30,7 +30,7 @@ WIDE: Final = "/wide"
 NAMES: Final = ("a", "m" * 481, "n" * 2_000)
 """From level 2, a name can have more than 480 bytes."""
 GROUP: Final = 9
-"""The znodes of one transaction: more than the largest thresholds that plans draw."""
+"""The number of znodes in one transaction. It exceeds the largest thresholds that plans draw."""
 TEAM_PATHS: Final = ("/team", "/team/a", "/team/b")
 USERS: Final = ("ann", "bob")
 
@@ -42,21 +42,23 @@ def setup(programs: tuple[str, ...]) -> list[Intent]:
 
 
 class Bulk:
-    """Creates, changes and deletes groups of ephemeral znodes in a directory that it and others
-    list, and ends sessions that own them. With ``entry_bytes``, it also writes null data, long
-    names and values that exceed a log entry of that size."""
+    """Creates, changes, lists and deletes groups of ephemeral znodes, and closes their sessions.
+
+    If ``entry_bytes`` is set, it also writes null data, long names, and values that exceed a log
+    entry of that size.
+    """
 
     def __init__(self, name: str, stream: random.Random, entry_bytes: int) -> None:
         self._name = name
         self._stream = stream
         self._entry_bytes = entry_bytes
         self._groups: list[list[str]] = []
-        """Those that probably exist. After a wrong guess, a transaction fails."""
+        """The groups that probably exist. A wrong guess only makes a transaction fail."""
         self._made = 0
         self._closing = False
 
     def next(self) -> Intent | None:
-        """A listing, a large value, or a change of a whole group."""
+        """Return a listing, a request from ``_wide``, or a change of a whole group."""
         if self._closing:
             return None
         stream = self._stream
@@ -110,7 +112,7 @@ class Bulk:
 
 
 class User:
-    """Logs in on every connection, and works where roles may or may not allow it."""
+    """Logs in on every connection, and sends requests that its roles may or may not allow."""
 
     def __init__(self, name: str, stream: random.Random, history: History) -> None:
         self._name = name
@@ -120,7 +122,7 @@ class User:
         self._closing = False
 
     def login(self) -> tuple[str, str]:
-        """A scheme and a credential that the operator has issued: mostly one of the last two."""
+        """Choose a (scheme, credential), usually one of the last two that the operator issued."""
         known = [("digest", f"{USERS[0]}:guess")]
         for request in self._history.account_requests:
             asked = request.arguments
@@ -131,7 +133,7 @@ class User:
         return self._stream.choice(known[-2:] if self._stream.random() < 0.7 else known)
 
     def next(self) -> Intent | None:
-        """Any operation. Now and then it ends its session, to log in again."""
+        """Return a random operation. Some close the session, which forces a new login."""
         if self._closing:
             return None
         stream = self._stream
@@ -158,6 +160,5 @@ class User:
         return intent
 
     def answered(self, op: Op) -> None:
-        """After a close, a new session goes on."""
         if op.kind == "close":
             self._closing = False

@@ -1,7 +1,7 @@
-"""A simulated client that is the client library: its session machine, driven in virtual time.
+"""A simulated client that drives the client library's session machine in virtual time.
 
-The machine decides what is sent again and what became of it; this file only moves bytes and lets
-time pass.
+The machine decides what to resend and what each outcome is. This module only supplies the
+connection and the timers.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 
 HASTY: Final = 0.1
-"""How many of the operations have a deadline."""
+"""The fraction of operations that have a deadline."""
 HASTE_MS_MAX: Final = 200
 
 
 class LibraryClient:
-    """One client process on the library's session machine; same use as ``SimClient``."""
+    """A client process built on ``Session``. The cluster controls it like a ``SimClient``."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class LibraryClient:
         self._network = network
         self._nodes = nodes
         self._node_index = network.kernel.streams.get(f"client/{name}").randrange(nodes)
-        """Which node it went to last: it tries them in turn."""
+        """The server that the client dialled last. It tries the servers in turn."""
         self._depth = depth
         self.think_ms = think_ms
         self._stream = network.kernel.streams.get(f"client/{name}")
@@ -69,39 +69,35 @@ class LibraryClient:
 
     @property
     def is_idle(self) -> bool:
-        """Nothing is under way."""
         return self._recorder.is_idle
 
     @property
     def writes_done(self) -> int:
-        """How many writes were answered."""
         return self._recorder.writes_done
 
     @property
     def reads_done(self) -> int:
-        """How many reads were answered."""
         return self._recorder.reads_done
 
     @property
     def session(self) -> int:
-        """The present session, 0 if there is none."""
+        """The current session id, or 0 if there is none."""
         return self._machine.session_id
 
     def start(self) -> None:
-        """Begin."""
         self.process.start()
         self._connect()
         self._pump()
 
     def vanish(self) -> None:
-        """Die for good: the session is left to expire."""
+        """Crash permanently, leaving the session to expire."""
         self.vanished = True
         self.history.gone(self.session, self._network.kernel.now_us)
         self.process.crash()
         self._network.process_died(self.process, power=False)
 
     def hang_up(self) -> None:
-        """Leave this node; come back on any."""
+        """Drop the connection. The client then reconnects to the next server."""
         if self._end is not None:
             self._end.close()
             self._lost("hung up")
@@ -136,7 +132,6 @@ class LibraryClient:
         self._after()
 
     def on_item(self, item: bytes) -> None:
-        """Bytes from the node."""
         self._recorder.note()
         try:
             self._machine.receive(item, self._now_ms())
@@ -147,7 +142,6 @@ class LibraryClient:
         self._after()
 
     def on_end(self) -> None:
-        """The connection is gone."""
         self._lost("the node has gone")
 
     def _on_push(self, push: Incoming) -> None:
@@ -157,7 +151,7 @@ class LibraryClient:
         return self.process.clock.monotonic_ms()
 
     def _after(self) -> None:
-        """The driver's duties after any call."""
+        """After a call into the machine, send its output, disconnect if asked and set a timer."""
         machine, end = self._machine, self._end
         while end is not None and (frames := machine.take_output(self._now_ms())):
             end.write(b"".join(frames))
@@ -186,7 +180,7 @@ class LibraryClient:
     # --- requests -------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """The faults are over: think no longer than HURRY_MS, the present pause included."""
+        """Limit all pauses, including the current one, to HURRY_MS. Called after the faults."""
         self.think_ms = min(self.think_ms, HURRY_MS)
         if self._pump_due and self.process.alive:
             self.process.call_soon(self._submit)
@@ -198,7 +192,7 @@ class LibraryClient:
             self.process.call_later(pause_ms, self._submit)
 
     def _deadline_ms(self) -> int:
-        """Most callers wait as long as it takes, some have little time."""
+        """Return no deadline for most operations, and a short one for the rest."""
         if self._stream.random() >= HASTY:
             return NEVER_MS
         return self._now_ms() + self._stream.randrange(1, HASTE_MS_MAX)

@@ -1,10 +1,9 @@
-"""Which lines of the product do simulated runs execute?
+"""Measure the line coverage of simulated runs.
 
     python -m tests.sim.lines --seeds 1-300
 
-Measured over ``PARTS``, without the shells that the simulator replaces: what holds sockets, and
-what lies below the key-value seam (LMDB, the redo file, threads, child processes). Those have
-suites of their own. Exits 1 below ``WANTED`` per cent.
+The measurement covers the packages in ``PARTS``. It excludes the I/O modules in ``SHELLS``, which
+the simulator replaces and other suites test. Exits with status 1 below ``WANTED`` per cent.
 """
 
 from __future__ import annotations
@@ -49,15 +48,14 @@ SHELLS: Final = (
     "store/datadir/verify_files.py",
     "store/datadir/verify_snapshot.py",
     "store/engine/worker.py",
-    # the log's environment on a real disk, and the writer that hands it to the kernel: in their
-    # place stand ``memory_kv`` and ``SimLogWriter``
+    # the log's on-disk environment and writer, replaced by ``memory_kv`` and ``SimLogWriter``
     "store/engine/direct_io.py",
     "store/log/direct_log_writer.py",
     "store/log/redo_environment.py",
     "store/log/redo_file.py",
     "store/log/redo_records.py",
     "store/log/redo_views.py",
-    # only a protocol
+    # only a typing.Protocol
     "raft/storage.py",
 )
 WANTED: Final = 90.0
@@ -65,7 +63,7 @@ WANTED: Final = 90.0
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """Lines of one file."""
+    """The coverage of one file: its number of statements, and the lines that never ran."""
 
     name: str
     lines: int
@@ -73,7 +71,7 @@ class Measured:
 
 
 def sources() -> dict[str, str]:
-    """Environment of a child that shall import the sources, whatever this process has imported."""
+    """Return an environment in which a child imports the sources instead of a compiled copy."""
     return {
         name: value
         for name, value in os.environ.items()
@@ -82,7 +80,7 @@ def sources() -> dict[str, str]:
 
 
 def measure(seeds: range, workers: int) -> list[Measured]:
-    """Run the corpus and the seeds under coverage, one process per worker."""
+    """Run the regression plans and the seeds under coverage, in ``workers`` processes."""
     include = ",".join(f"{ROOT}/coord/{part}/*" for part in PARTS)
     with tempfile.TemporaryDirectory() as folder:
         data = f"{folder}/lines"
@@ -125,7 +123,7 @@ def _read(data: str) -> list[Measured]:
 
 
 def _inside(share: str, seeds: range) -> int:
-    """In a worker: every ``workers``-th plan."""
+    """Run one worker's share of the plans. ``share`` has the form ``number/workers``."""
     number, _, workers = share.partition("/")
     plans = [plan for _, plan in corpus()] + [draw(seed) for seed in seeds]
     for plan in plans[int(number) :: int(workers)]:
@@ -134,13 +132,13 @@ def _inside(share: str, seeds: range) -> int:
 
 
 def share_of(found: list[Measured]) -> float:
-    """Per cent of the lines that were executed."""
+    """Return the percentage of lines that were executed."""
     lines = sum(part.lines for part in found)
     return 100 * (1 - sum(len(part.missing) for part in found) / max(lines, 1))
 
 
 def table(found: list[Measured]) -> str:
-    """One line per file with something missing, most first, then each part."""
+    """List the files with missed lines, most first, and then the total of each package."""
     out = io.StringIO()
     for part in sorted(found, key=lambda part: len(part.missing), reverse=True):
         if part.missing:
@@ -154,7 +152,6 @@ def table(found: list[Measured]) -> str:
 
 
 def main() -> int:
-    """Parse the command line and measure."""
     parser = argparse.ArgumentParser(prog="python -m tests.sim.lines")
     parser.add_argument("--seeds", type=seed_range, default=range(1, 301), metavar="A-B")
     parser.add_argument("--workers", type=int, default=0, help="processes; 0: one per core")

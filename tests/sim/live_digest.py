@@ -1,8 +1,7 @@
-"""The digest of a state machine at every index, computed independently.
+"""Computes a state machine's digest independently, to check the one that the server maintains.
 
-It looks at what each commit changes and computes every checksum anew. The product's must agree.
-
-The journal's partial block is in no layer until somebody reads it, so it is asked for.
+At each commit, it recomputes the checksum of every changed record. The journal's partial block is
+not stored in a table until it is read, so that block is taken from the journal's tail.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ MASK: Final = (1 << 64) - 1
 
 
 class LiveDigest:
-    """Watches one machine from now on."""
+    """Tracks the digest of one state machine, starting from its current value."""
 
     def __init__(self, machine: StateMachine) -> None:
         self._machine = machine
@@ -32,14 +31,14 @@ class LiveDigest:
         self._sum = machine.digest
         self._tail = machine._tail
         self._partial = _keyed(self._tail)
-        """Key of the partial block, and what it adds to ``_sum``."""
+        """The key of the journal's partial block, and its contribution to ``_sum``."""
         commit = env.commit
 
         def watched() -> None:
             self._note_changes()
             commit()
 
-        # On this one object: the class stays as the product has it.
+        # Patch only this instance, not its class.
         env.commit = watched  # type: ignore[method-assign]
 
     @property
@@ -58,7 +57,7 @@ class LiveDigest:
             self._sum = (self._sum + self._partial[1] - before) & MASK
 
     def check(self) -> None:
-        """The product's digest must be the same."""
+        """Raise InvariantViolation if the state machine's own digest differs."""
         digest = self._machine.digest
         require(
             digest == self.value,
@@ -93,7 +92,7 @@ def _keyed(tail: JournalTail) -> tuple[bytes, int]:
 
 
 def _term(key: bytes, record: bytes | None) -> int:
-    """What a record adds; the layers and the engine both keep room for the checksum."""
+    """Return a record's contribution to the digest, ignoring its stored checksum."""
     if record is None:
         return 0
     crc = crc32(memoryview(record)[CRC_BYTES:], crc32(key))

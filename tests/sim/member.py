@@ -1,4 +1,4 @@
-"""One member of a simulated cluster: a real Node, store and founding on a simulated machine."""
+"""One simulated server: a real Node, store and bootstrap procedure on a simulated machine."""
 
 from __future__ import annotations
 
@@ -45,24 +45,24 @@ if TYPE_CHECKING:
     from tests.sim.cluster import Cluster
 
 logging.getLogger("coord.node").addHandler(logging.NullHandler())
-"""What nodes tell their operators of quotas is nobody's to read here."""
+"""Silences the servers' warnings, such as those about quotas."""
 
 OWN_MESSAGES: Final = frozenset(PEER_TYPES.values())
 _NAMES: Final[dict[type, str]] = {NewerFormatError: "entries-are-known-to-every-member"}
-"""What it says of the cluster that a node whose disk is well gives up with such an error."""
+"""The invariant to report when a server with a healthy disk fails with one of these errors."""
 POST_MS_MAX: Final = 20
-"""Answers of long work (snapshots) come after a while."""
+"""The maximum delay before background work, such as a snapshot, reports its completion."""
 
 FREE_BYTES: Final = 1 << 40
 
 Points = Callable[[str], None]
-"""Called with the name of a point in a node's work; may raise Killed."""
+"""A callback for the named points in ``kills.POINTS``. It may raise Killed."""
 
 
 class Member:
-    """A machine with a disk, on which a node runs, dies and starts again.
+    """A machine with a disk, on which a server can start, crash and restart.
 
-    ``points`` is told of each named point that the node's work reaches (``kills.POINTS``).
+    ``points`` is called whenever the server reaches one of ``kills.POINTS``.
     """
 
     def __init__(self, cluster: Cluster, node_id: int, drift_ppm: int) -> None:
@@ -77,56 +77,57 @@ class Member:
         self.writer: SimLogWriter | None = None
         self.points: Points = lambda _name: None
         self.given: Callable[[list[LogSlice]], list[LogSlice]] = lambda slices: slices
-        """What the state machine gets of what is committed; a control may falsify it."""
+        """Filters committed entries before they are applied. A control test corrupts them here."""
         self.lives = 0
         self.version = cluster.plan.level
-        """Feature level of the version installed on the machine."""
+        """The feature level of the version installed on the machine."""
         self.digest: LiveDigest
-        """Of the state machine that ``watch_machine`` has seen last."""
+        """The independent digest of the state machine that ``watch_machine`` saw last."""
         self.may_give_up = False
-        """Its disk has been made to fail in this life: it may end itself."""
+        """Whether a disk error was injected since the server started, which allows it to exit."""
         self.gave_up: Callable[[], None] = lambda: None
-        """Told when it has: somebody should start it again."""
+        """Called when the server exits after a disk error, to schedule its restart."""
         self.checked_index = -1
-        """Applied index at which the invariants last looked."""
+        """The applied index at the last check of the invariants."""
         self._cluster = cluster
         self._random = kernel.streams.get(f"node/{node_id}")
         self._transport: SimTransport | None = None
         self._machine: StateMachine | None = None
         self._key = (NodeId(node_id), Incarnation(0))
         self._view: DurableView | None = None
-        """What the disk holds, through the running store or, while nothing runs, by itself."""
+        """The durable log, read through the running store or else from the disk image."""
         self._lost: dict[Key, DurableView] = {}
-        """What directories held when they were wiped: what they had acknowledged may count."""
+        """The logs of wiped data directories, whose acknowledgements may still count in a quorum.
+        """
         self.process.on_death.append(self._died)
 
     @property
     def key(self) -> Key:
-        """How the Raft checker names this data directory."""
+        """The (node id, incarnation) by which the Raft checker identifies this data directory."""
         return self._key
 
     @property
     def leads(self) -> bool:
-        """This node believes to lead."""
+        """Whether this server believes that it is the leader."""
         return self.node is not None and self.node.driver.is_leader
 
     @property
     def is_upgraded(self) -> bool:
-        """The next version is installed (see ``upgrade``)."""
+        """Whether the next version is installed (see ``upgrade``)."""
         return self.version > self._cluster.plan.level
 
     def holds_everything(self, last: int) -> bool:
-        """Every entry that was applied anywhere is durable here."""
+        """Whether the server is running and its durable log reaches index ``last``."""
         return self.store is not None and self.store.log.last_index() >= last
 
     def voters(self) -> frozenset[Key]:
-        """Who votes, as far as this node knows; nobody while that is changing."""
+        """Return the voters that this server knows, or none if it is down or in a joint change."""
         if self.node is None or self.node.raft.membership.is_joint:
             return frozenset()
         return frozenset((m.id, m.incarnation) for m in self.node.raft.membership.voters)
 
     def durable(self, key: Key) -> DurableView | None:
-        """What this disk holds, or held when it was wiped, of the data directory ``key``."""
+        """Return the durable log of data directory ``key``, which may since have been wiped."""
         if key != self._key:
             return self._lost.get(key)
         if self._view is None:
@@ -137,21 +138,21 @@ class Member:
         return self._view
 
     def tree(self) -> dict[str, tuple[bytes, bytes]]:
-        """Path → (data, stat) of every node of the state machine."""
+        """Return path → (data, stat) for every znode."""
         assert self.node is not None
         entries, _ = self.node.reader.subtree("/")
         return {path: (bytes(data), bytes(stat)) for path, data, stat in entries}
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- lifecycle ------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the process unless it runs."""
+        """Start the process unless it is running."""
         if not self.process.alive:
             self.process.start()
             self.process.call_soon(self._boot)
 
     def mend_disk(self) -> None:
-        """It answers, takes everything and has room."""
+        """Clear all injected disk faults."""
         self.disk.free_bytes = FREE_BYTES
         self.disk.snapshot_error = None
         self.disk.fail_tree(None)
@@ -160,7 +161,7 @@ class Member:
             self.writer.stalled_until_us = 0
 
     def wipe(self) -> None:
-        """Kill the process and lose its data directory."""
+        """Kill the process and delete its data directory."""
         self.process.crash()
         held = self.durable(self._key)
         if held is not None:
@@ -187,7 +188,7 @@ class Member:
         )
         try:
             store = self.store = open_memory_store(self.disk, options)
-        except (CorruptionError, NewerFormatError) as error:  # nobody has damaged what it wrote
+        except (CorruptionError, NewerFormatError) as error:  # No fault corrupts stored data.
             name = _NAMES.get(type(error), "healthy-nodes-start")
             raise InvariantViolation(name, f"node {self.id}: {error}") from error
         self._key, self._view = (store.node_id, store.incarnation), DurableView(store.log)
@@ -216,7 +217,7 @@ class Member:
             self._run(transport, store)
 
     def _found_or_join(self, transport: SimTransport, store: MemberStore) -> None:
-        """As coord.app does it."""
+        """Bootstrap a new cluster or join an existing one, as ``coord.app`` does."""
 
         def on_decided(decision: NewCluster | Join) -> None:
             if isinstance(decision, NewCluster):
@@ -271,7 +272,7 @@ class Member:
         return upgrade.next_limits(self.version) if self.is_upgraded else ApplyLimits
 
     def reached(self, situation: str) -> None:
-        """Something worth having been in."""
+        """Count one of ``run.SITUATIONS``."""
         self._cluster.invariants.reached[situation] += 1
 
     def _post(self, call: Callable[[], None]) -> None:
@@ -300,11 +301,13 @@ class Member:
         self.node = self.store = self.writer = self._transport = self._machine = None
         self._view = None
 
-    # --- what the harness watches ---------------------------------------------------------------
+    # --- hooks for the checks -------------------------------------------------------------------
 
     def has_moved(self) -> bool:
-        """There is something to check: a state machine that is new or at another index than
-        ``check`` saw. Asked after every event."""
+        """Whether the state machine or its applied index has changed since the last check.
+
+        This is called after every event of the server.
+        """
         store = self.store
         if store is None:
             return False
@@ -312,7 +315,7 @@ class Member:
         return machine is not self._machine or machine.applied_index != self.checked_index
 
     def watch_machine(self) -> None:
-        """Stand between the driver and a state machine that was just opened or installed."""
+        """Wrap a newly opened or installed state machine, so that what it applies is checked."""
         assert self.store is not None
         machine = self.store.machine
         if machine is self._machine:
@@ -332,14 +335,14 @@ class Member:
             self._point("after-apply")
             return batch
 
-        # On this one object: the class stays as the product has it.
+        # Patch only this instance, not its class.
         machine.apply_steps = watched  # type: ignore[method-assign]
 
     def _point(self, name: str) -> None:
         self.points(name)
 
     def sent(self, messages: Sequence[Any]) -> None:
-        """Messages are about to leave."""
+        """Check messages that the server is about to send to a peer."""
         if self.writer is not None and self.writer.has_failed:
             detail = f"node {self.id} knows that its log may not hold what it says"
             raise InvariantViolation("silent-after-failed-sync", detail)
@@ -357,7 +360,7 @@ class Member:
 
 
 class _CheckedTransport:
-    """A transport that shows every message to the invariants first."""
+    """A transport that checks each message against the invariants before sending it."""
 
     def __init__(self, member: Member, inner: SimTransport) -> None:
         self._member = member
@@ -373,7 +376,7 @@ class _CheckedTransport:
 
 
 class _Front:
-    """A client's connection at the node: what coord.server.connection is to a socket."""
+    """The server's end of a client connection. It replaces ``coord.server.connection``."""
 
     def __init__(self, member: Member, node: Node, end: End, address: str) -> None:
         self._member = member

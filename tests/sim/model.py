@@ -33,9 +33,9 @@ WRITE_PART: Final = 308
 JOIN_PARTS: Final = 309
 COUNT_SUBTREE: Final = 320
 Answer = tuple[int, tuple[Any, ...]]
-"""(code, body)."""
+"""A reply, as (code, body)."""
 _ROLE_NEEDS: Final = {CREATE: MAY_CREATE, DELETE: MAY_DELETE, SET: MAY_WRITE, CHECK: MAY_READ}
-"""For the operations that clients with a login send."""
+"""The permission that a role must grant for each operation that logged-in clients send."""
 
 
 class TreeWithRoles(Tree):
@@ -47,7 +47,6 @@ class TreeWithRoles(Tree):
         self.writer: Identities = ()
 
     def stamp(self, wall_ms: int, who: Identities) -> None:
-        """See Tree."""
         super().stamp(wall_ms, who)
         self.writer = who
 
@@ -59,8 +58,7 @@ class TreeWithRoles(Tree):
 
 
 class Model(log.Model):
-    """Also accepts null data, writes in parts, accounts, and the command of the simulated next
-    release (``upgrade.MARK``)."""
+    """Extends the model with null data, writes in parts, accounts and ``upgrade.MARK``."""
 
     no_ops = (*log.Model.no_ops, EDIT_ACCOUNTS, WRITE_PART, COUNT_SUBTREE, 399)
     tree: TreeWithRoles
@@ -69,10 +67,10 @@ class Model(log.Model):
         super().__init__(check_acls=check_acls)
         self.tree = TreeWithRoles(check_acls=check_acls)
         self._parts: dict[tuple[int, int, int], list[bytes]] = {}
-        """By session, generation and seq."""
+        """The parts of each large write, by (session, generation, seq)."""
 
     def apply(self, index: int, entry_kind: int, payload: bytes) -> log.Answer | None:
-        """A joined write is applied as if it had come in one entry."""
+        """Apply an entry. A write in parts takes effect at the entry that joins them."""
         if entry_kind != NORMAL_ENTRY:
             return super().apply(index, entry_kind, payload)
         stamp, command = payload[:16], payload[16:]
@@ -104,7 +102,7 @@ def _without_null(kind: int, args: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def answer_to(tree: Tree, op: Op) -> Answer:
-    """At the present state, to the client of ``op``."""
+    """Return the reply that the read ``op`` should get from the tree in its current state."""
     if op.kind == "ephemerals":
         (prefix,) = op.args
         owned = tree.owned.get(op.session, {})
@@ -117,7 +115,7 @@ def answer_to(tree: Tree, op: Op) -> Answer:
 
 
 def _part(tree: Tree, kind: str, path: str, op: Op) -> tuple[Any, ...]:
-    """A list of children comes without the Stat of their parent."""
+    """Return one result of a multi-read, in which a list of children has no Stat."""
     code, body = tree.read(kind, path, who=op.who)
     return (code, *(body[:1] if kind == "children" else body))
 

@@ -1,7 +1,7 @@
-"""Stable names of what a run found: the same finding has the same name in every run.
+"""Gives failures stable names, so that the same failure can be recognised in different runs.
 
-An invariant, a checker's rule and the demand of progress name themselves. Anything else (an
-assertion of the product without a name, an exception) is known by its type and its place.
+Invariants and checker rules put their names in their messages, and a lack of progress has a fixed
+name. Any other exception is identified by its type and the location that raised it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 PROGRESS: Final = "progress"
-"""Name of the demand that a healed cluster serves, ends what is over, and converges."""
+"""The name of the failure in which a healed cluster does not serve, expire sessions or converge."""
 _NAMED: Final = (
     re.compile(r"(?:InvariantViolation|ForgottenEntryError): ([a-z-]+):"),
     re.compile(r"([a-z_]+/[A-Za-z0-9-]+): "),
@@ -21,7 +21,7 @@ _CRASH: Final = re.compile(r"(\w+)")
 
 
 def names_in(problems: Iterable[str]) -> tuple[str, ...]:
-    """Names among the problems of a run, in their order, each once."""
+    """Return the distinct rule names in a run's problems, in order of appearance."""
     found: dict[str, None] = {}
     for problem in problems:
         for pattern in _NAMED:
@@ -34,8 +34,10 @@ def names_in(problems: Iterable[str]) -> tuple[str, ...]:
 
 
 def signature(problems: list[str]) -> str:
-    """What a failed run failed of, in one word: its first name, or else the type of its first
-    problem and where it was raised; "" if it held."""
+    """Identify a run's failure, or return "" if it passed.
+
+    The signature is the first rule name, or else the exception's type and where it was raised.
+    """
     if not problems:
         return ""
     names = names_in(problems)

@@ -1,4 +1,4 @@
-"""Makes things go wrong, as the plan's list of faults says, and undoes each after its time."""
+"""Injects the faults of a plan at their scheduled times."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ if TYPE_CHECKING:
     from tests.sim.plan import Fault
 
 PATIENCE_US: Final = 1_000 * US_PER_MS
-"""A fault that waits for its phase longer than this strikes without it."""
+"""A fault waits at most this long for its phase, and is then injected anyway."""
 
 
 class Nemesis:
-    """Injects faults from ``start`` to ``stop``; ``done`` counts those that struck
-    something, by kind, ``in_phase`` those that met the phase they waited for."""
+    """Injects faults between ``start`` and ``stop``.
+
+    ``done`` counts the faults that had a target, by kind. ``in_phase`` counts those whose phase
+    occurred in time, by phase.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self.done: Counter[str] = Counter()
@@ -30,12 +33,13 @@ class Nemesis:
         self._plan = cluster.plan
         self._kernel = cluster.kernel
         self.active = False
-        """Faults may strike and end; afterwards ``Cluster.heal`` has undone them all."""
+        """Whether faults may start and end. After ``stop``, ``Cluster.heal`` undoes them instead.
+        """
         self.waiting: list[Fault] = []
-        """Due, and waiting for their phase. Looked at after every event of a node."""
+        """Faults that are due and waiting for their phase. Checked after every server event."""
 
     def start(self) -> None:
-        """Begin: every fault is put on the clock."""
+        """Schedule all faults of the plan."""
         self.active = True
         for fault in self._plan.faults:
             self._kernel.schedule(fault.at_ms * US_PER_MS, partial(self._due, fault))
@@ -43,16 +47,16 @@ class Nemesis:
             self._take_snapshots()
 
     def stop(self) -> None:
-        """No new faults. Those that last are undone by ``Cluster.heal``."""
+        """Stop injecting faults. ``Cluster.heal`` undoes those that are still in effect."""
         self.active = False
         self.waiting.clear()
 
     def look(self) -> None:
-        """Something has happened at a node: the phase that a fault waits for may have come."""
+        """Inject the waiting faults whose phase has begun."""
         for fault in [it for it in self.waiting if IN_PHASE[it.phase](self._cluster)]:
             self.waiting.remove(fault)
             self.in_phase[fault.phase] += 1
-            # Not inside that node's event: whoever it kills must not go on.
+            # Use a new event, because a server killed during its own event would keep running.
             self._kernel.schedule(0, partial(self._strike, fault))
 
     def _due(self, fault: Fault) -> None:
@@ -76,8 +80,10 @@ class Nemesis:
         self.done[fault.kind] += not strike.in_vain
 
     def _take_snapshots(self) -> None:
-        """Everywhere, again and again: what the older of two covers is cut from the log, and who
-        lags behind that needs one."""
+        """Take snapshots on all servers periodically.
+
+        This compacts their logs, so that a lagging follower has to catch up from a snapshot.
+        """
         for member in self._cluster.running():
             if member.node is not None:
                 member.node.housekeeping.take_snapshot(lambda _outcome: None)

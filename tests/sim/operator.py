@@ -1,5 +1,6 @@
-"""An operator at a simulated cluster: asks nodes by admin requests on the native wire, as the
-command line does. Each question has a connection of its own, and an answer may never come.
+"""A simulated operator, who sends admin requests over the native protocol as the CLI does.
+
+Each request uses its own connection and may never be answered.
 """
 
 from __future__ import annotations
@@ -17,15 +18,14 @@ from tests.sim.engine.peers import host_name
 from tests.sim.engine.process import Process
 
 ADDRESS: Final = "127.0.0.1:9"
-"""It sits at each node's own machine: there it may do everything."""
+"""The operator connects from loopback, which permits every admin request."""
 PATIENCE_US: Final = 8 * US_PER_S
 
 Answered = Callable[[Reply], None]
 
 
 class Operator:
-    """``answered`` and ``refused`` count what came of its requests, ``waiting`` those that may
-    still be answered."""
+    """Sends admin requests, and counts those ``answered``, ``refused`` and still ``waiting``."""
 
     def __init__(self, network: Network) -> None:
         self.process = Process(network.kernel, "operator")
@@ -33,9 +33,9 @@ class Operator:
         self.refused = 0
         self.waiting = 0
         self.changes = 0
-        """Changes of the members that were asked for and may still be made."""
+        """The number of requested membership changes that may still take effect."""
         self.has_lost_change = False
-        """A server could not tell what became of a change that it had passed on."""
+        """Whether a server forwarded a membership change and could not report its outcome."""
         self._network = network
         self.process.start()
 
@@ -47,7 +47,7 @@ class Operator:
         then: Answered,
         refused: Answered = lambda _reply: None,
     ) -> None:
-        """Send one request to a node; ``then`` gets its answer, or ``refused`` its refusal."""
+        """Send a request to a server. ``then`` gets a success, and ``refused`` an error."""
         question = _Question(self, rq.Admin(op, arguments), then, refused)
         self.waiting += 1
         self.changes += question.is_change
@@ -56,7 +56,7 @@ class Operator:
 
 
 class _Question:
-    """One connection: a request and what comes back."""
+    """One admin request and its connection."""
 
     def __init__(
         self, operator: Operator, request: rq.Admin, then: Answered, refused: Answered
@@ -71,7 +71,11 @@ class _Question:
         self._is_over = False
 
     def _over(self, *, is_settled: bool = False) -> None:
-        """Answered, or not to be answered any more: then it may still be on its way to a leader."""
+        """Stop waiting for the reply.
+
+        Unless ``is_settled``, a membership change may still reach the leader, so it counts as
+        pending for another PATIENCE_US.
+        """
         if self._is_over:
             return
         self._is_over = True
@@ -86,7 +90,6 @@ class _Question:
         self._operator.changes -= 1
 
     def dialled(self, end: End | None, _answer: Any) -> None:
-        """See Network.dial."""
         if end is None:
             self._over(is_settled=True)
             return
@@ -102,7 +105,6 @@ class _Question:
         self._over()
 
     def on_item(self, item: bytes) -> None:
-        """See StreamHandler."""
         for message in self._codec.feed(item):
             if isinstance(message, Reply) and self._end is not None:
                 end, self._end = self._end, None
@@ -118,5 +120,4 @@ class _Question:
                     self._then(message)
 
     def on_end(self) -> None:
-        """See StreamHandler: no answer will come."""
         self._over()

@@ -1,4 +1,4 @@
-"""Phases that a fault can wait for: the moments at which its like has done most harm."""
+"""Conditions that a fault can wait for, chosen as the moments at which faults do the most harm."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def _any_of(holds: Callable[[RaftNode], bool]) -> Callable[[Cluster], bool]:
 
 
 def _snapshot_arrives(cluster: Cluster) -> bool:
-    """A part of one is at a node that has not verified it."""
+    """Whether a server has received part of a snapshot that it has not yet verified."""
     return any(member.disk.parts for member in cluster.members.values())
 
 
 def _snapshot_is_ahead(cluster: Cluster) -> bool:
-    """One that was verified is not the tree yet."""
+    """Whether a server has a verified snapshot that it has not yet installed."""
     return any(
         meta.index > member.store.machine.applied_index
         for member in cluster.running()

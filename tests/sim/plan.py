@@ -1,9 +1,9 @@
-"""What a run consists of: size, weather, knobs, clients, and the list of its faults.
+"""The description of a run: cluster size, network and disk conditions, knobs, clients and faults.
 
-A plan is plain data and goes to JSON and back, so that it can be drawn (in ``drawing`` from a
-seed, elsewhere by Hypothesis), shrunk fault by fault, and kept in a file. ``nemesis`` acts on it. A
-fault names whom it strikes by role (whoever leads *then*) and may wait for a phase (an election, a
-transfer), so that it keeps its meaning when other faults are removed from the list.
+A plan is plain data that converts to and from JSON, so it can be generated (by ``drawing`` or
+Hypothesis), shrunk and saved. ``nemesis`` injects its faults. A fault selects its target by role,
+such as the leader at that moment, and may wait for a phase, such as an election. It therefore keeps
+its meaning when other faults are removed.
 """
 
 from __future__ import annotations
@@ -44,23 +44,22 @@ CLASSES: Final = {
     ),
     "clients": ("clients", "vanish"),
 }
-"""Kinds of fault by class; each kind is a method of ``nemesis``."""
+"""The kinds of fault that ``draw_usual`` chooses from, by class. See ``faults.TABLE``."""
 FAULTS: Final = tuple(kind for kinds in CLASSES.values() for kind in kinds)
 DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
-"""Kinds that are about one thing: they are not in the swarm of drawn plans, whose seeds keep their
-meaning when one is added."""
+"""Kinds for targeted tests. They are not in FAULTS, so adding one does not change a seed's plan."""
 MORE_FAULTS: Final = ("tree-lost", "count")
-"""Kinds that ``drawing`` adds to some plans, for themselves."""
+"""Kinds that ``drawing`` adds to some plans, from a separate random stream."""
 LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
-"""Kinds that ``drawing`` adds to plans that start at the current feature level."""
+"""Kinds that ``drawing`` adds for features that level 1 lacks."""
 ROLES: Final = ("any", "leader", "follower", "learner")
-"""Whom a fault strikes; ``n1``, ``n2``, … name one machine. Who is not there is anybody."""
+"""The targets of faults. ``n1``, ``n2``, … also name one server. If none matches, any is chosen."""
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")
-"""What a fault waits for, a second at most: entries that no majority has, a node that campaigns, a
-snapshot on its way in, a joint configuration, a transfer of leadership."""
+"""The phases that a fault can wait for, for up to a second: a leader with uncommitted entries, an
+election, an incoming snapshot, a joint configuration, or a leadership transfer."""
 DIRECTED_PHASES: Final = ("confirming", "installing", "verified")
-"""Phases that drawn plans do not wait for: a membership change that waits for answers, a
-snapshot that has arrived whole, and one that has been verified. None is in force yet."""
+"""Phases for targeted tests: a membership change that awaits confirmation, a snapshot that has been
+fully received, and one that has been verified but not yet installed."""
 PROGRAMS: Final = (
     "register",
     "counter",
@@ -79,15 +78,15 @@ LEVEL_2_PROGRAMS: Final = ("bulk", "user")
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One thing that goes wrong. ``pick`` decides whatever else there is to choose."""
+    """One fault of a plan. ``pick`` seeds its remaining random choices."""
 
     at_ms: int
-    """From the start of the phase with faults."""
+    """The time since the start of the fault phase."""
     kind: str
     who: str = "any"
     phase: str = ""
     length_ms: int = 500
-    """Until it is undone; faults without a length have it for nothing."""
+    """The time until the fault is undone. Instantaneous faults ignore it."""
     pick: int = 0
 
     def __post_init__(self) -> None:
@@ -98,10 +97,11 @@ class Fault:
 
 @dataclass(slots=True)
 class Knobs:
-    """Settings of the product, small here so that limits and their rare branches are met often.
-    The names are those of RaftConfig, SnapshotPolicy and ApplyLimits; those from
-    ``checkpoint_entries``
-    on are constants of the product (see ``tuned`` and ``rare_paths``)."""
+    """Server settings, which plans lower so that limits and rare branches are reached often.
+
+    The first fields have the names used in RaftConfig, SnapshotPolicy and ApplyLimits. Most fields
+    from ``checkpoint_entries`` on replace constants in the server (see ``tuned``, ``rare_paths``).
+    """
 
     max_slice_bytes: int = 1 << 20
     max_inflight: int = 64
@@ -112,25 +112,24 @@ class Knobs:
     snapshot_chunk_bytes: int = 1 << 20
     promotion_lag: int = 1_000
     log_bytes_min: int = 64 << 20
-    """Take a snapshot when the log has grown by more (and by more than the tree)."""
+    """A snapshot is taken when the log has grown by more than this and the size of the tree."""
     log_entries_kept: int = 100
-    """How many entries behind a node may be and still catch up from the log."""
+    """How many entries a follower may lag and still catch up from the log."""
     history_entries: int = 100_000
     results_after_end_ms: int = 600_000
-    """How long it is known what became of an ended session's writes."""
+    """How long the results of an ended session's writes are kept."""
     checkpoint_entries: int = 1_024
-    """Session rows are written, and what is too old is dropped, at multiples of this index; a
-    multiple of 64."""
+    """The entries between session checkpoints and trims of the history. A multiple of 64."""
     sample_entries: int = 4_096
-    """Digests are sampled and compared at multiples; a multiple of ``checkpoint_entries``."""
+    """The entries between digest comparisons. A multiple of ``checkpoint_entries``."""
     behind_changes: int = 4_096
-    """The tree is folded into its file after so many changed records."""
+    """The tree is flushed after this many changed records."""
     apply_entries: int = 4_096
     part_bytes: int = 256 << 10
-    """A part of a watched revision."""
+    """The size above which a revision's watch events are sent in parts."""
     node_writes_in_flight: int = 20_000
     command_bytes: int = 0
-    """A larger write is sent in parts, which needs level 2. Here and below, 0 leaves the product's
+    """A larger write is sent in parts, which needs level 2. Here and below, 0 keeps the server's
     own values."""
     step_operations: int = 0
     """A command with more operations is decoded, applied and committed in steps."""
@@ -140,57 +139,57 @@ class Knobs:
     """The chance that a time slice ends at any one step. See ``time_slices``."""
 
     def of_raft(self) -> dict[str, Any]:
-        """Those of RaftConfig."""
+        """Return the knobs that are fields of RaftConfig."""
         own = {known.name for known in fields(RaftConfig)}
         return {name: value for name, value in asdict(self).items() if name in own}
 
 
 @dataclass(slots=True)
 class Plan:
-    """One run. Times in milliseconds of virtual time."""
+    """Everything that determines one run. Times are in milliseconds of virtual time."""
 
     seed: int
-    """Of all noise: delays, losses, what clients do."""
+    """Seeds the randomness during the run, such as delays, losses and the clients' choices."""
     nodes: int = 3
     spares: int = 0
-    """Machines that belong to no cluster at first and may be added."""
+    """Servers that start outside the cluster and may be added to it."""
     observers: int = 0
-    """Further machines, which ask to join as observers."""
+    """Additional servers that ask to join as observers."""
     level: int = 1
     """The feature level of the version that is installed at first."""
     clients: int = 5
     depth: int = 2
-    """Requests a client keeps in flight."""
+    """The number of requests that a client keeps in flight."""
     library_every: int = 2
-    """One client in so many is the client library's session machine; 0: none."""
+    """Every nth client is a ``LibraryClient``, unless it is a ``ZkClient``. 0 means none."""
     zookeeper_every: int = 0
-    """One client in so many speaks ZooKeeper's wire; 0: none."""
+    """Every nth client is a ``ZkClient``. 0 means none."""
     keys: int = 3
     programs: tuple[str, ...] = PROGRAMS
     faults: tuple[Fault, ...] = ()
     fault_ms: int = 6_000
-    """Length of the phase with faults."""
+    """The length of the fault phase."""
     think_ms: int = 15
-    """Longest pause of a client between requests."""
+    """A client's longest pause between requests."""
     operations_min: int = 0
-    """The run goes on after its faults until so many operations were answered."""
+    """The run continues after the faults until this many operations have been answered."""
     session_timeout_ms: int = 4_000
     patience_ms: int = 1_000
-    """A client leaves a node that has not answered for so long."""
+    """A client leaves a server that has not answered for this long."""
     drift_ppm: int = 0
     wild_clocks: bool = False
-    """Every machine's clock runs at half to twice its pace: far beyond what holds are promised for,
-    and what is promised without clocks must stand."""
+    """Whether clocks run at half to double speed. Timing guarantees, such as those of locks, may
+    then fail, but all others must hold."""
     snapshot_ms: int = 0
-    """Every node takes a snapshot as often as this during the faults; 0: none."""
+    """The interval between snapshots on every server during the faults. 0 means none."""
     core: int = 0
-    """Which majority is healed first: chosen by this number."""
+    """Seeds the choice of the majority that is healed first."""
     addresses: bool = False
-    """Nodes have addresses with ports, which are published in the tree."""
+    """Whether servers have addresses with ports, which are published in /zookeeper/config."""
     read_only: bool = False
-    """Nodes without a quorum serve reads to ZooKeeper's clients that ask for it."""
+    """Whether servers without a quorum serve ZooKeeper clients that accept read-only mode."""
     boot_ids: bool = True
-    """Machines can tell one boot from the next."""
+    """Whether machines have boot ids, by which a server detects a reboot."""
     knobs: Knobs = field(default_factory=Knobs)
     network: Conditions = field(default_factory=Conditions)
     disk: DiskConditions = field(default_factory=DiskConditions)
@@ -201,13 +200,11 @@ class Plan:
 
 
 def to_dict(plan: Plan) -> dict[str, Any]:
-    """A plan as JSON has it."""
     return asdict(plan)
 
 
 def from_dict(data: dict[str, Any]) -> Plan:
-    """Inverse of ``to_dict``; what is missing has its default. Raises ValueError for anything that
-    no plan has."""
+    """Build a plan, with defaults for missing fields. Raises ValueError for unknown ones."""
     known = {
         **data,
         "programs": tuple(data.get("programs", PROGRAMS)),
@@ -221,7 +218,7 @@ def from_dict(data: dict[str, Any]) -> Plan:
 
 
 def to_json(plan: Plan) -> str:
-    """One line of JSON."""
+    """Return the plan as one line of JSON."""
     return json.dumps(to_dict(plan), sort_keys=True)
 
 

@@ -1,4 +1,4 @@
-"""What simulated clients do. A program decides the next request and sees each answer."""
+"""The basic workloads of simulated clients. A program chooses requests and sees their outcomes."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ GUARDED: Final = "/guarded"
 RESTRICTED: Final = "/restricted"
 TTL_MS: Final = 700
 LARGE_BYTES: Final = 3_000
-"""Stored apart from the node's record."""
+"""A value of this size is stored separately from its znode's record."""
 
 
 class Intent(NamedTuple):
-    """A request and how the history names it."""
+    """A request, with the kind and arguments under which the history records it."""
 
     kind: str
     args: tuple[Any, ...]
@@ -41,37 +41,33 @@ class Program(Protocol):
     """One client's behaviour."""
 
     def next(self) -> Intent | None:
-        """The next request, or None if there is nothing to do until an answer comes."""
+        """Return the next request, or None to wait for a pending operation."""
         ...
 
     def answered(self, op: Op) -> None:
-        """An operation has ended, known or unknown."""
+        """Take note of a finished operation, whose outcome may be unknown."""
         ...
 
 
 def get(path: str, level: int = LINEARIZABLE) -> Intent:
-    """Read a node."""
     return Intent("get", (path,), rq.Get(path, False, level), level)
 
 
 def exists(path: str, level: int = LINEARIZABLE) -> Intent:
-    """Read a node's Stat."""
     return Intent("exists", (path,), rq.Exists(path, False, level), level)
 
 
 def page(path: str, after: str, limit: int) -> Intent:
-    """List a node's children behind a name."""
+    """List up to ``limit`` children that follow the name ``after``."""
     request = rq.Children(path, False, LINEARIZABLE, after, limit, 0)
     return Intent("children", (path, after, limit), request, LINEARIZABLE)
 
 
 def children(path: str, level: int = LINEARIZABLE) -> Intent:
-    """List a node."""
     return Intent("children", (path,), rq.Children(path, False, level, "", 0, 0), level)
 
 
 def set_data(path: str, data: bytes, version: int = ANY) -> Intent:
-    """Write a node."""
     return Intent("set", (path, data, version), rq.Set(path, data, version))
 
 
@@ -81,50 +77,46 @@ def create(
     mode: CreateMode = CreateMode.PERSISTENT,
     acl: tuple[Acl, ...] = OPEN,
 ) -> Intent:
-    """Make a node; with a time to live it has a short one."""
+    """Create a znode. TTL modes get the short TTL_MS."""
     ttl_ms = TTL_MS if mode.has_ttl else 0
     request = rq.Create(path, data, acl, mode, ttl_ms)
     return Intent("create", (path, data, acl, int(mode), ttl_ms), request)
 
 
 def set_acl(path: str, acl: tuple[Acl, ...], version: int = ANY) -> Intent:
-    """Say who may do what."""
     return Intent("set_acl", (path, acl, version), rq.SetAcl(path, acl, version))
 
 
 def delete(path: str, version: int = ANY) -> Intent:
-    """Remove a node."""
     return Intent("delete", (path, version), rq.Delete(path, version))
 
 
 def close() -> Intent:
-    """End the session."""
     return Intent("close", (), rq.Close())
 
 
 def multi(*parts: Intent | rq.Operation) -> Intent:
-    """All or nothing."""
     operations = tuple(p.request if isinstance(p, Intent) else p for p in parts)
     numbers = {rq.Create: 1, rq.Delete: 2, rq.Set: 5, rq.Check: 13, rq.Compare: 200, rq.Guard: 201}
     named = tuple((numbers[type(op)], *op) for op in operations)
-    # An Intent's request may be any; only operations are given here.
+    # Intent.request can be any request, but callers pass only transaction operations.
     return Intent("multi", (named,), rq.Multi(operations))  # type: ignore[arg-type]
 
 
 def setup(keys: int) -> list[Intent]:
-    """What must exist before the other clients start."""
+    """Return the requests that create the znodes that the workloads need."""
     nodes = [create(COUNTER, b"0"), create(SEQUENCE), create(EPHEMERALS), create(TREE)]
     nodes += [create(GUARDED), create(RESTRICTED)]
     return nodes + [create(register(key), b"0") for key in range(keys)]
 
 
 def register(key: int) -> str:
-    """Path of a register."""
+    """Return the path of a register."""
     return f"{registers.PREFIX}{key}"
 
 
 class Register:
-    """Reads and writes of single nodes, with and without a version; values are unique."""
+    """Reads single znodes and writes unique values to them, with and without a version check."""
 
     def __init__(self, name: str, stream: random.Random, keys: int) -> None:
         self._name = name
@@ -134,7 +126,7 @@ class Register:
         self._versions: dict[str, int] = {}
 
     def next(self) -> Intent:
-        """A read half of the time, a write with a known version a quarter."""
+        """Return a read (50%), a write with a version check (25%) or a plain write (25%)."""
         path = register(self._stream.randrange(self._keys))
         draw = self._stream.random()
         if draw < 0.35:
@@ -154,7 +146,7 @@ class Register:
 
 
 class Counter:
-    """Adds one to a node by a versioned set, again and again, one at a time."""
+    """Increments a znode's value repeatedly by compare-and-set, one request at a time."""
 
     def __init__(self, path: str = COUNTER, limit: int | None = None) -> None:
         self.added = 0
@@ -164,7 +156,7 @@ class Counter:
         self._read: tuple[int, int] | None = None
 
     def next(self) -> Intent | None:
-        """Read, then set what was read plus one."""
+        """Read the value if it is unknown, and otherwise write its successor."""
         if self._busy or (self._limit is not None and self.added >= self._limit):
             return None
         self._busy = True
@@ -174,7 +166,7 @@ class Counter:
         return set_data(self._path, b"%d" % (value + 1), version)
 
     def answered(self, op: Op) -> None:
-        """After a success the new version is known; after a refusal it must be read again."""
+        """Remember the value and version after a success. Anything else forces a new read."""
         self._busy = False
         if op.code != 0 or not op.body:
             self._read = None
@@ -186,18 +178,17 @@ class Counter:
 
 
 class Sequence:
-    """Makes sequential nodes: a create that is retried must not make two."""
+    """Creates sequential znodes. A retried create must not produce two."""
 
     def next(self) -> Intent:
-        """One more."""
         return create(f"{SEQUENCE}/n-", mode=CreateMode.PERSISTENT_SEQUENTIAL)
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 class Tree:
-    """Random operations on a handful of paths: every refusal and every Stat gets its turn."""
+    """Sends random operations on a few paths, to exercise error codes and Stat fields."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self._name = name
@@ -209,7 +200,6 @@ class Tree:
         return parent if self._stream.random() < 0.5 else f"{parent}/{self._stream.randrange(2)}"
 
     def next(self) -> Intent:
-        """Any operation on any path."""
         self._written += 1
         value = f"{self._name}/{self._written}".encode()
         path, version = self._path(), self._stream.choice((ANY, ANY, 0, 1))
@@ -245,11 +235,11 @@ class Tree:
         return multi(first, set_data(path, value), create(other, value), delete(path))
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 class Transactions:
-    """Two nodes that are made, changed and removed together; little of it is refused."""
+    """Creates, changes and deletes two znodes together, in transactions that mostly succeed."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self._paths = tuple(f"{TREE}/{name}-{part}" for part in "ab")
@@ -258,7 +248,7 @@ class Transactions:
         self._are_there = False
 
     def next(self) -> Intent:
-        """Of what is possible, as far as that is known."""
+        """Return a transaction that should succeed in the last known state."""
         self._written += 1
         value = b"%d" % self._written
         if not self._are_there:
@@ -268,14 +258,14 @@ class Transactions:
         return multi(*(delete(path) for path in self._paths))
 
     def answered(self, op: Op) -> None:
-        """Done or refused, it shows whether they are there."""
+        """Infer from the transaction's result whether the znodes exist."""
         if op.outcome is Outcome.OK:
             kind = op.args[0][0][0]
             self._are_there = kind == CREATE or (kind == SET and op.code == 0)
 
 
 class Ephemerals:
-    """Holds ephemeral nodes, looks at those of others, sometimes ends its session."""
+    """Creates, deletes and lists ephemeral znodes, and sometimes closes its session."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self._name = name
@@ -283,7 +273,6 @@ class Ephemerals:
         self._closing = False
 
     def next(self) -> Intent | None:
-        """Make, drop or look at ephemerals; close the session now and then."""
         if self._closing:
             return None
         path = f"{EPHEMERALS}/{self._name}-{self._stream.randrange(3)}"
@@ -298,13 +287,12 @@ class Ephemerals:
         return close()
 
     def answered(self, op: Op) -> None:
-        """After a close a new session goes on."""
         if op.kind == "close":
             self._closing = False
 
 
 class Restricted:
-    """Nodes that some may not read, write or administer. Its client proves ``credential``."""
+    """Works on znodes with restrictive ACLs. The client authenticates with ``credential``."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self.credential = f"{name}:secret" if stream.random() < 0.7 else ""
@@ -314,11 +302,10 @@ class Restricted:
 
     @property
     def who(self) -> tuple[tuple[str, str], ...]:
-        """What the credential proves."""
+        """The identities that the credential proves."""
         return (("digest", digest_of(self.credential)),) if self.credential else ()
 
     def next(self) -> Intent:
-        """Any operation under any ACL."""
         path = f"{RESTRICTED}/{self._stream.randrange(3)}"
         self._written += 1
         value = f"{self._name}/{self._written}".encode()
@@ -345,4 +332,4 @@ class Restricted:
         return self._stream.choice((OPEN, own, READ_ONLY + own, written))
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass

@@ -1,4 +1,4 @@
-"""A line on the terminal that says how far a long command is; nothing if there is no terminal."""
+"""A progress bar on standard error, shown only if that is a terminal."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ REDRAW_S = 0.2
 
 
 class Progress:
-    """``step`` after each piece of work, ``end`` before anything else is written."""
+    """Call ``step`` after each unit of work, and ``end`` before writing any other output."""
 
     def __init__(self, total: int, what: str) -> None:
         self._total = max(total, 1)
@@ -21,7 +21,7 @@ class Progress:
         self._shown = sys.stderr.isatty()
 
     def step(self, note: str = "") -> None:
-        """One more is done; ``note`` stands at the end of the line."""
+        """Count one unit of work, and show ``note`` at the end of the line."""
         self._done += 1
         now_s = time.monotonic()
         if not self._shown or now_s - self._drawn_s < REDRAW_S:
@@ -36,7 +36,7 @@ class Progress:
         sys.stderr.flush()
 
     def end(self) -> None:
-        """Leave a clean line."""
+        """Erase the bar."""
         if self._shown:
             sys.stderr.write("\r\x1b[K")
             sys.stderr.flush()

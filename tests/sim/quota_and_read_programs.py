@@ -15,7 +15,7 @@ LIMITED: Final = "/limited"
 QUOTA: Final = "/zookeeper/quota"
 CONFIG: Final = "/zookeeper/config"
 SET_BACK: Final = 0.08
-"""How often a limit, or what it needs, is changed or removed."""
+"""The probability that a request changes, deletes or recreates a quota's znodes."""
 LIMITS: Final = (
     b"count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=4",
     b"count=-1,bytes=-1=;byteHardLimit=60;countHardLimit=-1",
@@ -26,8 +26,7 @@ LIMITS: Final = (
 
 
 class Limited:
-    """Makes, writes and removes nodes of a subtree with a quota, and of one within it that has its
-    own. Many writes pass a limit."""
+    """Writes to two nested subtrees that each have a quota. Many of the writes exceed a limit."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self._name = name
@@ -50,7 +49,7 @@ class Limited:
         ]
 
     def next(self) -> Intent:
-        """First the quotas; then any write below them, and now and then another quota."""
+        """Set up the quotas, and then work below them, occasionally changing one."""
         if self._first:
             return self._first.pop(0)
         if self._stream.random() < SET_BACK:
@@ -85,7 +84,7 @@ class Limited:
         return self._stream.choice((programs.LINEARIZABLE, programs.SESSION))
 
     def _transaction(self, path: str, value: bytes) -> Intent:
-        """The last operation decides whether all the others count."""
+        """Return a transaction whose last operation often fails, which undoes its creates."""
         last = (delete(self._path()), rq.Check(path, 0), set_data(LIMITED, value))
         return multi(create(path, value), create(self._path()), self._stream.choice(last))
 
@@ -103,17 +102,17 @@ class Limited:
         return self._stream.choice(choices)
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 class Directory:
-    """Follows the membership as ZooKeeper's clients do: by what the tree says of it."""
+    """Reads the membership from /zookeeper/config, as ZooKeeper clients do."""
 
     def __init__(self, stream: random.Random) -> None:
         self._stream = stream
 
     def next(self) -> Intent:
-        """Mostly reads; a write is refused."""
+        """Return a read or, sometimes, a write that must be refused."""
         level = self._stream.choice((programs.LINEARIZABLE, programs.SESSION))
         choices = (
             lambda: get(CONFIG, level),
@@ -125,11 +124,11 @@ class Directory:
         return self._stream.choice(choices)()
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 class Reader:
-    """Reads what others write, and tries to write now and then. Ends its session, rarely."""
+    """Mostly reads other clients' znodes, and sometimes writes, syncs or closes its session."""
 
     def __init__(self, name: str, stream: random.Random, keys: int) -> None:
         self._name = name
@@ -138,7 +137,6 @@ class Reader:
         self._written = 0
 
     def next(self) -> Intent:
-        """Three reads of four; of the rest most are writes."""
         path = programs.register(self._stream.randrange(self._keys))
         draw = self._stream.random()
         if draw < 0.5:
@@ -155,11 +153,11 @@ class Reader:
         return set_data(path, f"{self._name}/{self._written}".encode())
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 class Asker:
-    """Asks ZooKeeper's questions that go beyond one node, of a tree that it changes itself."""
+    """Changes znodes and sends ZooKeeper's less common queries, such as getEphemerals."""
 
     def __init__(self, name: str, stream: random.Random) -> None:
         self._name = name
@@ -167,7 +165,7 @@ class Asker:
         self._written = 0
 
     def next(self) -> Intent:
-        """As many questions as writes and plain reads, which leave watches behind."""
+        """Return a write, a plain read (which may set a watch) or one of the queries."""
         self._written += 1
         value = f"{self._name}/{self._written}".encode()
         path = f"{programs.TREE}/{self._stream.randrange(3)}"
@@ -188,9 +186,9 @@ class Asker:
         return self._stream.choice(choices)()
 
     def answered(self, op: Op) -> None:
-        """Nothing to remember."""
+        pass
 
 
 def _question(kind: str, about: object) -> Intent:
-    """Only ZooKeeper's clients ask it: they know it by its kind."""
+    """Return a query for a ZooKeeper client, which encodes ``kind`` and ignores the request."""
     return Intent(kind, (about,), rq.WhoAmI())

@@ -27,7 +27,7 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("command_bytes", "coord.model.commands:COMMAND_BYTES_MAX", 1),
     ("command_bytes", "coord.model.commands:WRITE_PART_BYTES", 0.5),
     ("command_bytes", "coord.node.gateway.writes.window:WINDOW_BYTES", 1),  # At most one entry.
-    ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),  # The same.
+    ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),  # At most one entry.
     ("step_operations", "coord.store.apply.batch:STEP_OPERATIONS", 2),
     ("step_operations", "coord.store.apply.long_commands:DECODED_BYTES", 50),
     ("step_operations", "coord.store.apply.long_commands:LONG_COMMAND_BYTES", 100),
@@ -38,8 +38,8 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("listed_names", "coord.node.gateway.reads.listings:LISTED_AT_ONCE", 2),
     ("listed_names", "coord.node.gateway.reads.listings:CHUNK_NAMES", 1),
 )
-"""A knob, a constant, and the constant's value as a multiple of the knob. A knob of 0 leaves its
-constants alone."""
+"""Each row has a knob, a constant, and the constant's value as a multiple of the knob. A knob of 0
+leaves its constants unchanged."""
 
 PROBES: Final = {
     "write in parts": "coord.store.apply.write_parts:join_parts",
@@ -69,7 +69,7 @@ PATHS: Final = (
     "login refused",
     "role refused",
 )
-"""Those without a probe are counted from the history (see ``run``) or by ``member``."""
+"""All rare paths. Those without a probe are counted by ``run``, ``member`` or ``invariants``."""
 
 _SCRYPT: Final = "coord.model.passwords:_derive"
 
@@ -128,7 +128,7 @@ def _replace(stack: ExitStack, target: str, value: object) -> None:
 
 @cache
 def holders_of(target: str) -> tuple[Any, ...]:
-    """The class of a method; otherwise every module of a server that has imported the name."""
+    """Return the objects to patch: a method's class, or each server module that has the name."""
     original, (module, _, name) = resolve_name(target), target.partition(":")
     if "." in name:
         return (resolve_name(f"{module}:{name.rpartition('.')[0]}"),)

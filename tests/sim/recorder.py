@@ -1,8 +1,7 @@
-"""Writes down what passes through a session machine of the client library: operations, their
-numbers and outcomes, and what the machine believes of its session.
+"""Records the operations and sessions of the client library's session machine in the history.
 
-Where the library's errors do not carry a revision, the history says ``UNKNOWN_REVISION`` and the
-checkers make do with the log.
+The library's errors carry no revision. They are recorded with ``UNKNOWN_REVISION``, and the
+checkers rely on the log for them.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from tests.sim.engine.process import Process
 from tests.sim.history import UNKNOWN_REVISION, WRITE_KINDS, History, Op, Outcome, SessionLife
 
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})
-"""Refusals that the log knows nothing of."""
+"""Errors that are recorded as FAIL, because the write was not executed."""
 NAMES: Final[dict[type, str]] = {
     rq.Create: "create",
     rq.Delete: "delete",
@@ -40,49 +39,48 @@ NAMES: Final[dict[type, str]] = {
     rq.Children: "children",
     rq.Sync: "sync",
 }
-"""Requests that the history holds, and their kinds there."""
+"""The requests that are recorded, and the kind of each in the history."""
 
 
 class Waiting:
-    """An operation under way: a waiter of the machine's that may tell another."""
+    """A ``Waiter`` that records an operation's outcome and passes it on to the caller's waiter."""
 
     def __init__(self, recorder: SessionRecorder, op: Op, behind: Waiter | None) -> None:
         self.op = op
         self.operation: Operation
         self.xid = 0
-        """Under which it was sent last; 0: not yet."""
+        """The xid with which the operation was last sent, or 0 if it has not been sent."""
         self._recorder = recorder
         self._behind = behind
         self._told = False
 
     def done(self) -> bool:
-        """Told already, or who waits has given up."""
+        """Whether the outcome was delivered or the caller has stopped waiting."""
         return self._told or (self._behind is not None and self._behind.done())
 
     def set_result(self, reply: Reply) -> None:
-        """Part of Waiter."""
         self._told = True
         op = self.op
         op.code, op.revision, op.body = 0, reply.revision, reply.body
-        # A close of a session that had expired meanwhile is done, too, but not by this write.
+        # The library reports success for closing an expired session, but this write did not end it.
         closed_anyway = op.kind == "close" and reply.xid == 0
         if op.kind == "children" and op.body[2]:
-            op.revision = UNKNOWN_REVISION  # a page: the model only lists all of them
+            op.revision = UNKNOWN_REVISION  # The model cannot check a partial listing.
         self._recorder.ended(self, Outcome.INFO if closed_anyway else Outcome.OK)
         if self._behind is not None:
             self._behind.set_result(reply)
 
     def set_exception(self, error: BaseException) -> None:
-        """Part of Waiter."""
         self._told = True
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
         if error.definite:
-            # Refused by the log (it has a number), or known to have left no entry.
+            # OK means a numbered write that the state machine refused. Other definite errors are
+            # FAIL.
             decided = isinstance(error, RequestError) and error.code not in NO_ENTRY
             outcome = Outcome.OK if decided and self.op.seq else Outcome.FAIL
         if outcome is Outcome.FAIL and not self.operation.seq:
-            self.op.seq = 0  # its number goes to the next write
+            self.op.seq = 0  # The next write reuses its sequence number.
         self.op.code, self.op.revision = error.code, UNKNOWN_REVISION
         self._recorder.ended(self, outcome)
         if self._behind is not None:
@@ -90,7 +88,7 @@ class Waiting:
 
 
 class SessionRecorder:
-    """Stands around one machine. Its driver calls ``note`` before and after every call of it."""
+    """Records one session machine. Its driver calls ``note`` before and after each call into it."""
 
     def __init__(
         self,
@@ -109,16 +107,15 @@ class SessionRecorder:
 
     @property
     def under_way(self) -> int:
-        """How many operations somebody waits for."""
+        """The number of operations that a caller is still waiting for."""
         return sum(not waiting.done() for waiting in self.waiting)
 
     @property
     def is_idle(self) -> bool:
-        """Nobody waits for anything."""
         return not self.under_way
 
     def begin(self, kind: str, args: tuple[Any, ...], level: int, behind: Waiter | None) -> Waiting:
-        """An operation is about to be submitted; what it returns must be its waiter."""
+        """Record a new operation. The caller must submit it with the result as its waiter."""
         op = Op(self._process.name, 0, 0, kind, args, level, self._process.kernel.now_us)
         waiting = Waiting(self, op, behind)
         self.waiting[waiting] = None
@@ -126,7 +123,7 @@ class SessionRecorder:
         return waiting
 
     def observe(self, operation: Operation) -> None:
-        """The same for an operation that somebody else submits."""
+        """Record an operation that the library is submitting, by wrapping its waiter."""
         kind = NAMES.get(type(operation.request))
         if kind is not None and operation.kind in (Kind.READ, Kind.WRITE):
             args, level = arguments_of(operation.request)
@@ -135,7 +132,7 @@ class SessionRecorder:
             operation.waiter = waiting
 
     def ended(self, waiting: Waiting, outcome: Outcome) -> None:
-        """An operation has its outcome."""
+        """Record an outcome. A write with an unknown outcome stays in ``waiting`` for ``note``."""
         op = waiting.op
         if outcome is not Outcome.INFO or op.kind not in WRITE_KINDS:
             del self.waiting[waiting]
@@ -149,18 +146,19 @@ class SessionRecorder:
         self._on_ended(op)
 
     def breach(self, rule: str, what: object) -> None:
-        """The machine was told what no service may say."""
         self._history.breach(rule, f"{self._process.name}: {what}")
 
     def lost(self) -> None:
-        """The connection is gone: what is under way will be sent again."""
+        """Mark the pending operations as resent, because the connection was lost."""
         for waiting in self.waiting:
             waiting.op.sent_again = True
 
     def note(self) -> None:
-        """Sessions and numbers of what is under way, before the machine may forget them, and what
-        it believes of its session. A write that had a number when its session ended keeps both:
-        its fate is asked for."""
+        """Copy session state and sequence numbers to the history before the machine drops them.
+
+        A write that had a sequence number when its session ended keeps that session and number,
+        because the library uses them to query its result.
+        """
         session = self._machine.session_id
         self._note_sent()
         for waiting in tuple(self.waiting):
@@ -176,8 +174,11 @@ class SessionRecorder:
         self._note_session()
 
     def _note_sent(self) -> None:
-        """What was refused for now is sent again behind later reads: perhaps at once and under its
-        old number, but never under its old xid."""
+        """Mark the operations that were resent after a temporary refusal.
+
+        Such an operation can follow later reads. It may be resent at once with the same sequence
+        number, so only its new xid reveals the retry.
+        """
         for xid, operation in self._machine._pending.items():
             waiting = operation.waiter
             if isinstance(waiting, Waiting):
@@ -185,8 +186,11 @@ class SessionRecorder:
                 waiting.xid = xid
 
     def _given_up(self, waiting: Waiting) -> None:
-        """Nobody waits for this write. Its number may turn out to be without effect, and then it
-        is another write's."""
+        """Update a write that no caller waits for.
+
+        If the write turns out to have had no effect, another write reuses its sequence number, so
+        the history must not keep the number for this one.
+        """
         op, session = waiting.op, self._machine.session_id
         if op.session != session:
             del self.waiting[waiting]
@@ -215,7 +219,7 @@ class SessionRecorder:
 
 
 def arguments_of(request: rq.Request) -> tuple[tuple[Any, ...], int]:
-    """(args, level) as the history holds them."""
+    """Return the request's (args, level) in the history's format."""
     if isinstance(request, rq.Multi):
         return programs.multi(*request.operations).args, 0  # type: ignore[arg-type]
     if isinstance(request, rq.Close):

@@ -1,4 +1,4 @@
-"""The committed log, replayed once for all checkers that ask what happened at which revision."""
+"""Replays the committed log once, for all checkers that need to know what each revision did."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ from tests.sim.model import Model
 
 RECURSIVE: Final = 2
 SHOWN: Final = 6
-"""So many fields of a ModelChange travel."""
+"""The number of leading fields of a ModelChange that a watch event carries."""
 OWNER_AT: Final = 44
-"""Where a packed Stat holds the owner."""
+"""The offset of the ephemeral owner in a packed Stat."""
 
 
 @dataclass(slots=True)
 class Replay:
-    """Indexes of what the log did. Lists are in the order of revisions."""
+    """The effects of the log, indexed for the checkers. Lists are in revision order."""
 
     answers: dict[int, Answer] = field(default_factory=dict)
     opened: dict[int, int] = field(default_factory=dict)
     """Session → index of the entry that opened it."""
     ended: dict[int, int] = field(default_factory=dict)
     timeouts_ms: dict[int, int] = field(default_factory=dict)
-    """Session → the time-out it was opened with."""
+    """Session → the timeout that it was opened with."""
     term_starts: dict[int, int] = field(default_factory=dict)
     """Term → index of its first entry."""
     changes: list[tuple[int, ModelChange]] = field(default_factory=list)
@@ -38,7 +38,7 @@ class Replay:
     accounts: dict[int, Accounts] = field(default_factory=lambda: {0: Accounts()})
     """Each version of the accounts, by the index of the entry that made it."""
     writers: dict[int, Identities] = field(default_factory=dict)
-    """The identities in each command."""
+    """Index → the identities in that entry's command."""
     last: int = 0
 
     def accounts_at(self, revision: int) -> Accounts:
@@ -46,7 +46,7 @@ class Replay:
         return self.accounts[max(index for index in self.accounts if index <= revision)]
 
     def proven_by(self, login: Login) -> Identities | None:
-        """What an accepted login has proven; None if it should have been refused."""
+        """Return the identities that a login proved, or None if it should have been refused."""
         return self.accounts_at(login.revision).login(login.scheme, login.credential)
 
     def is_open(self, session: int, revision: int) -> bool:
@@ -55,7 +55,7 @@ class Replay:
         return opened <= revision < self.ended.get(session, 1 << 62)
 
     def heard_by(self, path: str, mode: int) -> Heard:
-        """What a stream on ``path`` would hear of everything."""
+        """Return the events that a stream on ``path`` would receive from the whole log."""
         heard: list[tuple[int, tuple[object, ...]]] = []
         below = path if path == "/" else f"{path}/"
         for revision, change in self.changes:
@@ -73,7 +73,7 @@ class Replay:
 
 
 class Heard:
-    """Events of one stream, by revision."""
+    """The events of one watch stream, by revision."""
 
     def __init__(self, events: list[tuple[int, tuple[object, ...]]]) -> None:
         self.at: dict[int, list[tuple[object, ...]]] = {}
@@ -82,24 +82,24 @@ class Heard:
         self.revisions = list(self.at)
 
     def before(self, revision: int) -> list[tuple[object, ...]] | None:
-        """The events of the last revision before ``revision``, None if there is none."""
+        """Return the events of the last revision before ``revision`` that has any, or None."""
         position = bisect_left(self.revisions, revision)
         return self.at[self.revisions[position - 1]] if position else None
 
     def after(self, revision: int) -> int:
-        """The first revision after ``revision`` with an event; a huge one if there is none."""
+        """Return the first revision after ``revision`` with an event, or 2**62 if there is none."""
         position = bisect_right(self.revisions, revision)
         return self.revisions[position] if position < len(self.revisions) else 1 << 62
 
 
 def owner_of(stat: bytes) -> int:
-    """The session that a node belongs to, 0 if none, from its packed Stat."""
+    """Return the ephemeral owner in a packed Stat, or 0 if there is none."""
     owner: int = struct.unpack_from(">q", stat, OWNER_AT)[0]
     return owner
 
 
 def replayed(log: list[Committed]) -> Replay:
-    """What the log did."""
+    """Apply the log to the reference model and collect its effects."""
     model, replay = Model(), Replay()
     for entry in log:
         replay.term_starts.setdefault(entry.term, entry.index)
@@ -122,7 +122,7 @@ def replayed(log: list[Committed]) -> Replay:
 
 
 def replay_of(history: History) -> Replay:
-    """The replay of a history's log, made at the first call."""
+    """Return the replay of a history's log. It is cached until the log grows."""
     replay = history.replay
     if not isinstance(replay, Replay) or replay.last != len(history.log):
         replay = history.replay = replayed(history.log)

@@ -1,4 +1,4 @@
-"""One run from seed to verdict."""
+"""Runs one plan through all its phases, checks the history and reports the result."""
 
 from __future__ import annotations
 
@@ -77,13 +77,13 @@ SITUATIONS: Final = (
     "tree not trusted",
     *rare_paths.PATHS,
 )
-"""Entries that repeat or overtake others, sessions in every kind of trouble, and what nodes go
-through: a suite that never gets there proves nothing about it."""
+"""The situations that runs count, such as repeated writes, expiries and leader changes. A search
+that never reaches one of them proves nothing about it."""
 
 
 @dataclass(slots=True)
 class Result:
-    """What became of a run. ``problems`` is empty if everything held."""
+    """The outcome and statistics of a run. ``problems`` is empty if the run passed."""
 
     plan: Plan
     problems: list[str] = field(default_factory=list)
@@ -94,26 +94,25 @@ class Result:
     entries: int = 0
     operations: int = 0
     acknowledged: int = 0
-    """Operations that were answered: carried out, or refused by what the log says."""
+    """The number of operations with the outcome OK, which includes errors such as NoNode."""
     cpu_s: float = 0.0
     faults: dict[str, int] = field(default_factory=dict)
     reached: Counter[str] = field(default_factory=Counter)
-    """Situations worth having been in (``SITUATIONS``), and how often."""
+    """How often the run reached each of ``SITUATIONS``."""
 
     @property
     def is_drawn(self) -> bool:
-        """Its seed alone gives the plan."""
+        """Whether the seed alone reproduces the plan."""
         return self.plan == draw(self.plan.seed)
 
     def report(self, command: str = "") -> str:
-        """Why it failed and how to see it again; ``command``: where the seed does not suffice."""
+        """List the problems and a command to replay them, by default one that uses the seed."""
         shown = "\n  ".join(self.problems[:PROBLEMS_SHOWN])
         again = command or f"python -m tests.sim --seed {self.plan.seed} --trace"
         return f"seed {self.plan.seed}: {len(self.problems)} problems\n  {shown}\n{again}"
 
 
 def run_seed(seed: int, sink: Callable[[str], None] | None = None) -> Result:
-    """Run the plan of a seed."""
     return run_plan(draw(seed), sink)
 
 
@@ -122,9 +121,9 @@ def run_plan(
     sink: Callable[[str], None] | None = None,
     alter: Callable[[Cluster], None] = lambda _cluster: None,
 ) -> Result:
-    """Safety under faults, then healing, progress and convergence, then every checker.
+    """Inject the plan's faults, heal the cluster, wait for convergence and run the checkers.
 
-    ``alter`` gets the cluster before it starts: controls break something there.
+    ``alter`` receives the cluster before it starts, so that a control test can break it.
     """
     trace = Trace(sink)
     result = Result(plan)
@@ -140,7 +139,7 @@ def run_plan(
             cluster.recover()
         cluster.history.over_us = cluster.kernel.now_us
         result.problems = judge(cluster.history)
-    except Exception as error:  # Whatever the product raises is a finding.
+    except Exception as error:  # Any exception from the code under test fails the run.
         result.problems = [f"{type(error).__name__}: {error}"]
         if error.__cause__ is not None or not _names_itself(error):
             result.problems += _where(error)
@@ -161,7 +160,7 @@ def run_plan(
 
 
 def _seen_by_clients(history: History) -> Counter[str]:
-    """What clients went through."""
+    """Count the situations that the clients' records show."""
     found = Counter(history.reached)
     for transcript in history.transcripts:
         for item in transcript.items:
@@ -185,7 +184,7 @@ def _seen_by_clients(history: History) -> Counter[str]:
 
 
 def _seen_of_accounts(history: History) -> Counter[str]:
-    """The changes of accounts in the log, and the logins."""
+    """Count the account changes in the log, and the logins."""
     replay, found = replay_of(history), Counter[str]()
     for before, after in pairwise(replay.accounts.values()):
         if after.version > len(FIRST_CHANGES):
@@ -203,20 +202,23 @@ def _seen_of_accounts(history: History) -> Counter[str]:
 
 
 def _judge_unfinished(cluster: Cluster, error: Exception) -> list[str]:
-    """What is wrong with the history up to where the run ended. A cluster that makes no progress
-    has left a whole one."""
+    """Return the further problems of a run that ended with an exception.
+
+    A stuck cluster leaves a consistent history, so all checkers run. After any other exception,
+    only the violations that clients saw are reported.
+    """
     history = cluster.history
     history.over_us = cluster.kernel.now_us
     return judge(history) if isinstance(error, Stuck) else history.breaches
 
 
 def _names_itself(error: Exception) -> bool:
-    """An invariant or a demand of the harness, not an assertion somewhere."""
+    """Whether the error is a named failure, such as an invariant's, and needs no traceback."""
     return isinstance(error, AssertionError) and type(error) is not AssertionError
 
 
 def _situations(history: History) -> Counter[str]:
-    """What the log tells of a run."""
+    """Count the situations that the log and the history show."""
     model, found = Model(), Counter[str]()
     for entry in history.log:
         answer = model.apply(entry.index, entry.kind, entry.payload)
@@ -233,7 +235,7 @@ def _situations(history: History) -> Counter[str]:
 
 
 def _where(error: BaseException) -> list[str]:
-    """The innermost frames of an error that has no name of its own."""
+    """Return the locations of the innermost frames of an error's traceback."""
     frames = []
     traceback = error.__traceback__
     while traceback is not None:

@@ -1,8 +1,8 @@
-"""Makes a failing plan smaller while it fails in the same way.
+"""Reduces a failing plan for as long as it fails in the same way.
 
-First the list of faults by delta debugging (Zeller and Hildebrandt: parts, then complements of
-parts, ever finer); then everything else that can be made plain: knobs, weather, clients, lengths.
-Every fault and every field keeps its meaning when others go, so most steps succeed.
+Delta debugging (Zeller and Hildebrandt) first removes ever smaller groups of faults. Then the other
+fields, such as knobs, network conditions, clients and lengths, are simplified one at a time. Each
+fault and field keeps its meaning when others are removed, so most steps succeed.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ LEAST: Final[dict[str, tuple[Any, ...]]] = {
     "depth": (1,),
     "keys": (1,),
 }
-"""Smaller values of what has no plain default, best first."""
+"""The values to try, smallest first, for fields whose default is not the simplest value."""
 SHORTER: Final = (4, 2)
-"""The phase with faults is tried at a half and at three quarters of its length."""
+"""The fault phase is shortened by a quarter, and then by half."""
 
 
-class Budget(Exception):  # noqa: N818 (not an error: the answer so far stands)
-    """No more runs are allowed."""
+class Budget(Exception):  # noqa: N818 (not an error: the best plan so far is the result)
+    """The shrinker has used all its runs."""
 
 
 class Shrinker:
-    """Keeps the smallest plan that fails as ``name`` says. ``runs`` counts attempts."""
+    """Searches for the smallest plan with the same failure signature. ``runs`` counts attempts."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Shrinker:
         self._known: set[str] = set()
 
     def shrink(self, plan: Plan) -> Plan:
-        """The smallest plan found that fails as ``plan`` does. Raises ValueError if it holds."""
+        """Return the smallest plan found that fails alike. Raises ValueError if ``plan`` passes."""
         self._best = plan
         self._name = signature(self._run(plan).problems)
         if not self._name:
@@ -71,7 +71,7 @@ class Shrinker:
                 self._accepts(candidate)
 
     def _accepts(self, candidate: Plan) -> bool:
-        """It fails likewise and is kept. Nothing is tried twice."""
+        """Run a candidate unless it was tried before, and keep it if it fails in the same way."""
         text = json.dumps(asdict(candidate), sort_keys=True)
         if candidate == self._best or text in self._known:
             return False
@@ -86,7 +86,7 @@ class Shrinker:
         return True
 
     def _drop_faults(self) -> None:
-        """Delta debugging of the list of faults."""
+        """Remove faults by delta debugging."""
         parts = 2
         while len(self._best.faults) >= parts:
             if self._accepts_one_of(self._without_parts(parts)):
@@ -107,7 +107,7 @@ class Shrinker:
             yield replace(self._best, faults=faults[:start] + faults[stop:])
 
     def _plainer(self) -> Iterator[Plan]:
-        """Variants of what is best by then, each simpler in one respect."""
+        """Yield variants of the current best plan, each simpler in one respect."""
         plain = Plan(self._best.seed)
         for name, values in LEAST.items():
             for value in values:
@@ -128,7 +128,7 @@ class Shrinker:
                 yield self._with_fault(at, replace(fault, phase=""))
 
     def _plain_field(self, name: str, plain: Any) -> Iterator[Plan]:
-        """The whole field as it is by default, then part by part."""
+        """Yield a plan with the field reset to its default, then with each subfield reset."""
         yield replace(self._best, **{name: plain})
         now = getattr(self._best, name)
         if hasattr(type(plain), "__dataclass_fields__") and now != plain:

@@ -1,7 +1,8 @@
-"""Plans drawn by Hypothesis: fewer than by seeds, and shrunk by it when they fail.
+"""Hypothesis strategies that generate and shrink plans.
 
-What is drawn is the plan alone (some hundred choices). All noise comes from the plan's seed, so
-that an example stays within Hypothesis's budget however many messages a run sends.
+Hypothesis draws only the plan, which takes a few hundred choices. All randomness during the run
+comes from the plan's seed, so an example stays within Hypothesis's size limit however many messages
+the run sends.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from tests.sim.plan import (
 FAULT_MS: Final = (4_000, 12_000)
 FAULTS_MAX: Final = 20
 FAULTS_LEAST: Final = (0, 4, 8)
-"""One of these: left alone, Hypothesis draws short lists."""
+"""The minimum numbers of faults to choose from. Without one, Hypothesis prefers short lists."""
 LENGTH_MS_MAX: Final = 3_000
 DIGIT_BITS: Final = 6
 KINDS: Final = (*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS)
@@ -40,9 +41,11 @@ PROGRAMS_MAX: Final = 6
 
 
 def number(low: int, high: int) -> st.SearchStrategy[int]:
-    """As ``st.integers``, by digits. Into wide integers Hypothesis mixes the constants of every
-    module that is loaded, so that the same test would draw one thing alone and another in company;
-    digits are too narrow for that."""
+    """Like ``st.integers``, but assembled from small digits.
+
+    For wide ranges, Hypothesis also draws constants that it finds in the loaded modules, so a test
+    would get different examples alone than in a suite. A digit's range is too narrow for that.
+    """
     span = high - low + 1
     count = -(-span.bit_length() // DIGIT_BITS)
 
@@ -70,7 +73,7 @@ def _fault(kinds: tuple[str, ...]) -> st.SearchStrategy[Fault]:
 
 @st.composite
 def _faults(draw: st.DrawFn) -> tuple[Fault, ...]:
-    """Of a few kinds, so that runs differ in kind (swarm selection)."""
+    """Draw faults from only a few kinds, so that runs differ in their mix (swarm testing)."""
     kinds = draw(st.lists(st.sampled_from(KINDS), min_size=1, max_size=8, unique=True))
     least = draw(st.sampled_from(FAULTS_LEAST))
     found = draw(st.lists(_fault(tuple(kinds)), min_size=least, max_size=FAULTS_MAX))
@@ -86,7 +89,7 @@ def _knobs(draw: st.DrawFn) -> Knobs:
 
 @st.composite
 def plans(draw: st.DrawFn) -> Plan:
-    """Any plan of moderate size."""
+    """Draw any plan of moderate size."""
     program = st.sampled_from((*PROGRAMS, *MORE_PROGRAMS, *LEVEL_2_PROGRAMS))
     programs = draw(st.lists(program, min_size=1, max_size=PROGRAMS_MAX, unique=True))
     return Plan(

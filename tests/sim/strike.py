@@ -1,4 +1,4 @@
-"""One fault at the moment it strikes: whom it hits, how long it lasts, what it still chooses."""
+"""The context in which a fault is injected: its target, duration and random choices."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from tests.sim.plan import Fault
 
 Cut = list[tuple[str, str]]
-"""Directions (from, to), by process names."""
+"""Directions of links to cut, as (from, to) process names."""
 
 
 class Strike:
-    """What a fault works with. ``stream`` is its own: faults before it change nothing in it."""
+    """The argument of a fault function. ``stream`` is its own, so other faults do not affect it."""
 
     def __init__(self, cluster: Cluster, fault: Fault) -> None:
         self.cluster = cluster
@@ -29,14 +29,14 @@ class Strike:
         self.stream = random.Random(fault.pick)
         self.length_us = fault.length_ms * US_PER_MS
         self.in_vain = False
-        """There was nothing that it could have struck: it does not count."""
+        """Set if the fault had no target, in which case it is not counted."""
 
     def later(self, undo: Callable[[], None]) -> None:
-        """``undo`` runs when the fault has lasted its time."""
+        """Schedule ``undo`` for the end of the fault."""
         self.at(self.length_us, undo)
 
     def at(self, delay_us: int, act: Callable[[], None]) -> None:
-        """``act`` runs after a while, unless everything has been healed by then."""
+        """Run ``act`` after a delay, unless the fault phase has ended by then."""
 
         def unless_healed() -> None:
             if self.cluster.nemesis.active:
@@ -45,11 +45,11 @@ class Strike:
         self.kernel.schedule(delay_us, unless_healed)
 
     def ids(self) -> list[int]:
-        """All machines."""
+        """Return the ids of all servers, including spares and those that are down."""
         return sorted(self.cluster.members)
 
     def whom(self) -> Member:
-        """The machine that is hit: one in the role asked for, else any."""
+        """Choose a target with the fault's role, or any server if none has that role."""
         members = self.cluster.members
         who = self.fault.who
         if who.startswith("n") and who[1:].isdigit():
@@ -58,7 +58,6 @@ class Strike:
         return members[self.stream.choice(fitting or self.ids())]
 
     def others(self, one: int) -> list[int]:
-        """All machines but one."""
         return [node for node in self.ids() if node != one]
 
 
@@ -75,7 +74,7 @@ def _has_role(member: Member, who: str) -> bool:
 
 
 def both_ways(some: list[int], others: list[int]) -> Cut:
-    """Pairs in alternating direction."""
+    """Return the links between two groups. Even items lead from ``some``, odd items back."""
     pairs = []
     for one in some:
         for two in others:

@@ -1,4 +1,4 @@
-"""What many runs add up to."""
+"""Totals over many runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.sim.run import SITUATIONS, Result
 
 
 class Tally:
-    """Sums over results; ``failed`` keeps those with problems."""
+    """Accumulates results. ``failed`` keeps those with problems."""
 
     def __init__(self) -> None:
         self.runs = 0
@@ -21,15 +21,14 @@ class Tally:
         self.entries = 0
         self.acknowledged = 0
         self.fewest: tuple[int, int] = (1 << 31, 0)
-        """Least number of acknowledged operations in a run, and its seed."""
+        """The lowest number of acknowledged operations in a run, and that run's seed."""
         self.faults: Counter[str] = Counter()
-        """Runs that a kind of fault struck."""
+        """For each kind of fault, the number of runs in which it took effect."""
         self.reached: Counter[str] = Counter()
-        """Runs that came by a situation."""
+        """For each situation, the number of runs that reached it."""
         self._started_s = time.monotonic()
 
     def add(self, result: Result) -> None:
-        """One more."""
         self.runs += 1
         self.simulated_s += result.simulated_s
         self.cpu_s += result.cpu_s
@@ -44,7 +43,7 @@ class Tally:
 
     @property
     def wall_s(self) -> float:
-        """Since the beginning."""
+        """The real time since the tally was created."""
         return time.monotonic() - self._started_s
 
     @property
@@ -53,7 +52,7 @@ class Tally:
         return self.simulated_s / self.cpu_s if self.cpu_s else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """For ``--json`` and for ledgers."""
+        """Return the totals for ``--json`` and campaign ledgers."""
         return {
             "runs": self.runs,
             "failed": sorted(result.plan.seed for result in self.failed),
@@ -68,7 +67,7 @@ class Tally:
         }
 
     def summary(self) -> str:
-        """A few lines for people."""
+        """Return the totals as readable text."""
         if not self.runs:
             return "no runs"
         fewest, seed = self.fewest

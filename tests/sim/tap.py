@@ -1,4 +1,4 @@
-"""Listens to one client's connection and writes down what it carries about watches."""
+"""Records the watch traffic of a native connection in the history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ RECURSIVE: Final = 2
 
 
 class Tap:
-    """One connection of a client that speaks the native protocol."""
+    """Decodes both directions of one native connection into a ``Transcript``."""
 
     def __init__(self, history: History, client: str) -> None:
         self._items = Transcript(client).items
@@ -35,7 +35,7 @@ class Tap:
         self._listings: set[int] = set()
 
     def sent(self, data: bytes) -> None:
-        """Bytes on their way to the node."""
+        """Record bytes that the client sends."""
         if not self._opened:
             assert data.startswith(OPENING)
             data, self._opened = data[len(OPENING) :], True
@@ -51,7 +51,7 @@ class Tap:
             self._items.append(asked)
 
     def received(self, data: bytes) -> None:
-        """Bytes from the node."""
+        """Record bytes that the client receives."""
         for message in self._in.feed(data):
             self._arrived(message)
 
@@ -85,4 +85,4 @@ _READERS: Final[dict[int, Callable[..., Asked]]] = {
     rq.LIST_WATCH: _list_watch,
     rq.UNWATCH: lambda _xid, watch_id: Asked(watch_id, "unwatch"),
 }
-"""Op → what to remember of the request."""
+"""Opcode → the function that builds the request's record."""

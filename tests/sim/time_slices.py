@@ -21,10 +21,11 @@ LONG_CHANCE: Final = 0.02
 
 
 class SlicedLoop:
-    """A server's event loop and stopwatch. Each reading ends the slice with ``percent`` chance.
+    """A server's event loop and stopwatch.
 
-    The next iteration then begins a little later, so that messages, timers and faults can fall
-    between two steps of a job.
+    Each reading of the stopwatch ends the time slice with a chance of ``percent``. The next loop
+    iteration then begins a little later, so that messages, timers and faults can fall between two
+    steps of a job.
     """
 
     def __init__(self, process: Process, stream: random.Random, percent: int) -> None:
@@ -35,7 +36,7 @@ class SlicedLoop:
         self._busy_until_us = 0
 
     def stopwatch(self) -> int:
-        """Advance by a whole slice, or not at all."""
+        """Return the elapsed milliseconds, after randomly advancing them by a whole slice."""
         if self._chance and self._stream.random() < self._chance:
             self._elapsed_ms += JUMP_MS
             most_us = LONG_US if self._stream.random() < LONG_CHANCE else SHORT_US
@@ -44,7 +45,7 @@ class SlicedLoop:
         return self._elapsed_ms
 
     def call_soon(self, call: Callable[[], None]) -> None:
-        """Calls keep their order, because the end of the delay never moves back."""
+        """Run after the slice's delay. Calls keep their order, as its end never moves back."""
         kernel = self._process.kernel
         kernel.schedule(max(0, self._busy_until_us - kernel.now_us), call, self._process)
 

@@ -1,7 +1,7 @@
-"""Constants of the product that are other numbers for the length of a run, the same on all nodes.
+"""Overrides server constants for the duration of a run, with the same values on all servers.
 
-They decide how often rare branches are taken: a fold of session rows, a sampled digest, a revision
-that travels in parts, a node that takes no more writes. No promise depends on their values.
+The constants decide how often rare branches run, such as a session checkpoint, a digest sample, a
+watch message in parts, or the limit on writes in flight. No guarantee depends on their values.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.sim.plan import Plan
 
 @contextmanager
 def in_force(plan: Plan) -> Iterator[None]:
-    """Run with the plan's numbers, and with the next version's code where nodes are upgraded."""
+    """Apply the plan's knobs, and install the hooks that simulate the next version."""
     knobs = plan.knobs_in_force()
     assert knobs.sample_entries % knobs.checkpoint_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [

@@ -1,10 +1,11 @@
-"""A next version of coord, as far as a cluster can tell: it knows the level after the plan's.
+"""A simulated next version of coord, which supports the feature level after the plan's.
 
-That level brings one entry type (a mark, with a record of its own among the facts of the tree) and
-one wider record: the row of a session names the entry that wrote it as well. An older member knows
-neither, and what reaches it ends it: a cluster must not write them before every member has
-announced the level. Rows of before stay as they are until their session changes, so that the next
-version meets both widths: in trees it finds when it starts, and in snapshots.
+That level adds an entry type, the *mark*, which updates a metadata record in the tree. It also
+widens the session row with the index of the entry that wrote it. Either format stops an older
+server, so the cluster must not write them until every member has announced the level.
+
+An existing row keeps its width until its session changes. The next version therefore has to read
+both widths, in the tree at startup and in snapshots.
 """
 
 from __future__ import annotations
@@ -34,31 +35,31 @@ MARK: Final = 399
 MARK_MS: Final = 250
 _RECORD: Final = b"marks"
 _HEAD: Final = b"\x97\xcd\x01\x8f"
-"""How a mark begins behind its stamp: an array of seven, and its kind."""
+"""The bytes that follow a mark's timestamp: a msgpack array of seven items, and the kind MARK."""
 ROW_FIELDS: Final = 6
-"""Of a session's row as this version writes it; the next one appends another."""
+"""The number of fields in this version's session row. The next version appends one."""
 
 
 class NextLimits(ApplyLimits):
-    """Given to the state machine of a node of the next version: tells it from an older one."""
+    """Limits whose type marks a state machine as belonging to the next version."""
 
     level: ClassVar[int]
 
 
 @cache
 def next_limits(level: int) -> type[NextLimits]:
-    """Those of a next version that supports ``level``."""
+    """Return the limits class of a next version that supports ``level``."""
     return type("NextLimits", (NextLimits,), {"level": level})
 
 
 def mark(text: str) -> bytes:
-    """The command of the new type."""
+    """Encode a mark command."""
     packed: bytes = msgpack.packb((MARK, 0, 0, 0, 0, None, text))
     return packed
 
 
 def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps:
-    """As the version that applies knows it: an older one refuses marks like any unknown kind."""
+    """Apply a command as the server's version would. An older one rejects a mark as unknown."""
     at = commands.STAMP.size
     is_mark = payload[at : at + len(_HEAD)] == _HEAD
     is_next = isinstance(ctx.limits, NextLimits)
@@ -83,10 +84,11 @@ _checkpoint_narrow: Final = retention._checkpoint_sessions
 
 
 def checkpoint_sessions(ctx: ApplyContext) -> Steps:
-    """Write the sessions that changed since the last fold, as the version that applies does.
+    """Write the sessions that changed since the last checkpoint, as the server's version would.
 
-    The next one writes exactly those that changed since the last regular fold. Replicas of this
-    version may differ in which rows they write once more, which would change their width there.
+    The next version writes exactly the rows that changed since the last regular checkpoint. In the
+    current version, replicas may differ in which unchanged rows they write again. That would be
+    unsafe here, because writing a row again can change its width.
     """
     if not isinstance(ctx.limits, NextLimits):
         yield from _checkpoint_narrow(ctx)
@@ -99,7 +101,7 @@ def checkpoint_sessions(ctx: ApplyContext) -> Steps:
 
 
 def _rewrite_attached(ctx: ApplyContext, payload: bytes) -> None:
-    """A session that was just opened or attached has been written as the level before does."""
+    """Rewrite the row of a session that was just opened or attached, in the next format."""
     _, _, (kind, session, *_) = commands.decode(payload)
     if kind in {commands.OPEN_SESSION, commands.ATTACH_SESSION}:
         row = ctx.sessions.get(session or ctx.index)
@@ -108,7 +110,10 @@ def _rewrite_attached(ctx: ApplyContext, payload: bytes) -> None:
 
 
 def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
-    """What decides is the level at this entry: the members cut their batches differently."""
+    """Write a session row, in the wide format if the feature level allows it.
+
+    The level is read as of this entry, because servers split the log into batches differently.
+    """
     packed = row.encode()[CRC_BYTES:]
     level = ctx.others("facts").load(FEATURE_LEVEL)
     assert isinstance(ctx.limits, NextLimits)
@@ -118,7 +123,7 @@ def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
 
 
 class _BothWidths:
-    """A reader of the tree that shows every session's row as this version writes it."""
+    """A tree reader that converts wide session rows to the current version's format."""
 
     def __init__(self, txn: ReadTxn, sessions: Table, met: set[int]) -> None:
         self._txn = txn
@@ -129,7 +134,6 @@ class _BothWidths:
     def scan(
         self, table: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """See ``coord.store.engine.kv``."""
         for key, record in self._txn.scan(table, start, stop):
             yield key, self._narrow(key, record) if table is self._sessions else record
 
@@ -144,11 +148,11 @@ class _BothWidths:
 
 
 class NextMachine(StateMachine):
-    """The next version's: it reads rows of sessions of either width."""
+    """The next version's state machine, which reads session rows of both widths."""
 
     def __init__(self, env: WriteBehind, limits: ApplyLimits) -> None:
         self.widths: set[int] = set()
-        """Of the rows that it found."""
+        """The field counts of the session rows that were loaded."""
         super().__init__(env, limits)
 
     def _load_sessions(self, txn: ReadTxn) -> None:
@@ -157,17 +161,17 @@ class NextMachine(StateMachine):
 
 
 def open_machine(env: WriteBehind, limits: ApplyLimits) -> StateMachine:
-    """As the installed version does it. Raises CorruptionError, NewerFormatError."""
+    """Open the installed version's state machine. Raises CorruptionError or NewerFormatError."""
     if isinstance(limits, NextLimits):
         return NextMachine(env, limits)
     try:
         return StateMachine(env, limits)
-    except ValueError as error:  # what this version says to a field too many
+    except ValueError as error:  # The current version raises this for an extra field.
         raise NewerFormatError(f"a record is not as this version writes it: {error}") from error
 
 
 def met_both_widths(machine: StateMachine) -> bool:
-    """Its tree held rows of this version beside rows of the next."""
+    """Whether the state machine loaded session rows of both widths."""
     return isinstance(machine, NextMachine) and len(machine.widths) > 1
 
 
@@ -175,7 +179,7 @@ def met_both_widths(machine: StateMachine) -> bool:
 
 
 class Marker:
-    """What the next version does with its new entry type: its leader writes one now and then."""
+    """Proposes a mark periodically while its server leads and the new level is enabled."""
 
     def __init__(self, member: Member, node: Node) -> None:
         self._member = member

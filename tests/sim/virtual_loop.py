@@ -1,8 +1,8 @@
-"""asyncio in virtual time: an event loop whose turns are events of one simulated process.
+"""An asyncio event loop in virtual time, whose iterations are events of one simulated process.
 
-The client library and its recipes run on it unchanged. Time is the process's clock, so a paused
-process is a loop that does not turn, and a dead one never turns again. What asyncio offers for
-sockets, threads and signals is not there: nothing in a simulation may reach it.
+The client library and its recipes run on it unchanged. The loop uses the process's clock, and does
+not run while the process is paused or dead. It has no support for sockets, threads or signals,
+which a simulation must not use.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 LAST_TURNS_MAX: Final = 1_000
-"""So many turns may the tasks of a dead process take to notice that they are cancelled."""
+"""The number of iterations within which a dead process's cancelled tasks must end."""
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """One life of one process.
+    """The event loop of a process, from one start until it dies.
 
-    Invariant: while anything is in ``_ready``, a turn of the loop is an event of the kernel.
+    Invariant: until the loop is closed, an iteration is scheduled whenever ``_ready`` is not empty.
     """
 
     def __init__(self, process: Process) -> None:
@@ -38,18 +38,16 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._is_closed = False
         self.error: BaseException | None = None
-        """What a callback raised, or a task that nobody waits for."""
+        """The first unhandled exception from a callback or task."""
 
-    # --- what asyncio asks of a loop ------------------------------------------------------------
+    # --- AbstractEventLoop ----------------------------------------------------------------------
 
     def time(self) -> float:
-        """Seconds of the process's clock."""
         return self._process.clock.monotonic_ms() / 1_000
 
     def call_soon(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.Handle:
-        """Run in the next turn."""
         handle = asyncio.Handle(callback, list(args), self, context)
         self._ready.append(handle)
         if not self._turn_is_due and not self._is_closed:
@@ -74,7 +72,6 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.TimerHandle:
-        """Run when :meth:`time` says ``when``."""
         handle = asyncio.TimerHandle(when, callback, list(args), self, context)
         if not self._is_closed:
             delay_ms = max(0, -int((self.time() - when) * 1_000 // 1))
@@ -82,7 +79,6 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return handle
 
     def create_future(self) -> asyncio.Future[Any]:
-        """A future of this loop."""
         return asyncio.Future(loop=self)
 
     def create_task(
@@ -92,38 +88,35 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         name: str | None = None,
         context: Context | None = None,
     ) -> asyncio.Task[T]:
-        """A task of this loop; it is cancelled when the process dies."""
+        """Create a task that is cancelled when the process dies."""
         task: asyncio.Task[T] = asyncio.Task(coro, loop=self, name=name, context=context)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
     def get_debug(self) -> bool:
-        """Never."""
         return False
 
     def is_running(self) -> bool:
-        """Whether a turn is under way."""
         return events._get_running_loop() is self
 
     def is_closed(self) -> bool:
-        """Whether the process has died."""
         return self._is_closed
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """A defect of what runs here: the next turn's caller hears of it."""
+        """Save an unhandled exception, which ``turn`` then raises."""
         self.error = self.error or context.get("exception") or AssertionError(context["message"])
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Part of asyncio's own protocol between handles and loops."""
+        """Do nothing. asyncio calls this when a timer is cancelled, and ``_run_one`` skips it."""
 
     # --- turns ----------------------------------------------------------------------------------
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Code that comes from outside (bytes that arrive, say) runs inside, as on a real loop.
+        """Make this the running loop during the body, for example to deliver received bytes.
 
-        Raises what a callback raised: a defect must not look like an outage.
+        Raises AssertionError if a callback has failed, so that a bug does not look like an outage.
         """
         before = events._get_running_loop()
         events._set_running_loop(self)
@@ -151,7 +144,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 handle._run()
 
     def close(self) -> None:
-        """The process is dead: its tasks end now and reach nothing any more."""
+        """Cancel all tasks and run them to their end, because the process has died."""
         if self._is_closed:
             return
         self._is_closed = True

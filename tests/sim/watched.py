@@ -1,4 +1,4 @@
-"""The Raft core of one node as its driver gets it: the checkers hear of every call."""
+"""A RaftNode that reports the driver's calls to the invariant checkers."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ NODES_MAX: Final = 64
 
 
 class WatchedNode(RaftNode):
-    """Takes the place of ``core``, whose state it shares. Every method may raise
-    InvariantViolation."""
+    """Replaces ``core`` and shares its state. Any method may raise InvariantViolation."""
 
     def __init__(self, core: RaftNode, key: Key, invariants: Invariants) -> None:
         self._raft = core._raft
@@ -29,15 +28,14 @@ class WatchedNode(RaftNode):
         self._rules = invariants.rules
 
     def _after(self) -> None:
-        """Any call has returned."""
+        """Check the invariants after a call."""
         self._rules.after(self._key, self)
-        # While a snapshot is being installed the durable log is already the new one, and the core,
-        # which takes no entries then, still has the old one's extent.
+        # During a snapshot installation, the durable log is already the new one, but the Raft core
+        # still has the old log's bounds. It accepts no entries then, so the check can wait.
         if self._raft.installing is None:
             self._checker.after(self._key)
 
     def tick(self) -> None:
-        """See RaftNode, as for all methods below."""
         super().tick()
         self._after()
         self._checker.ticked(self._key)
@@ -105,7 +103,7 @@ class WatchedNode(RaftNode):
         return batch
 
     def _of_all(self, read_id: int) -> int:
-        """Nodes number their reads from 1: this tells them apart."""
+        """Make a read id unique in the cluster, because each server numbers its reads from 1."""
         return read_id * NODES_MAX + self._key[0]
 
     def persisted(self, seq: int) -> None:

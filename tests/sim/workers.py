@@ -1,7 +1,7 @@
-"""Many runs on all cores. Order of results: as they end.
+"""Runs many plans in parallel, and yields the results in order of completion.
 
-A worker is a fresh interpreter, so that one hash seed can be pinned for all of them, and is told to
-end a run that goes round in circles: a healthy one takes a second.
+Each worker is a new interpreter, so that all can be given the same hash seed. A CPU time limit ends
+a run that loops forever. A normal run takes about a second.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from tests.sim.plan import Plan
 from tests.sim.run import Result, run_plan, run_seed
 
 CPU_S_MAX: Final = 300
-"""A run that takes longer has failed."""
+"""A run that uses more CPU time than this fails."""
 BATCH: Final = 4
-"""Runs that a worker gets at once."""
+"""The number of runs that a worker receives at once."""
 BATCHES_AHEAD: Final = 3
-"""Batches per worker that are handed out: what waits is bounded."""
+"""The number of batches per worker that are submitted in advance, which bounds the queue."""
 
 Job = int | Plan
 """A seed, or a whole plan."""
@@ -34,13 +34,15 @@ Runs = Generator[Result, None, None]
 
 
 class Endless(Exception):  # noqa: N818 (names the finding)
-    """The run did not end."""
+    """A run exceeded its CPU time limit."""
 
 
 @contextmanager
 def limited(seconds: int) -> Iterator[None]:
-    """Raises Endless in the body after so many seconds of CPU: a run waits for nothing, and a busy
-    machine is no fault of its. Main thread only."""
+    """Raise Endless in the body after ``seconds`` of CPU time. Works only in the main thread.
+
+    A run never blocks, so CPU time detects every hang and does not depend on the machine's load.
+    """
 
     def ring(_number: int, _frame: FrameType | None) -> None:
         raise Endless(f"no end after {seconds} s of CPU")
@@ -55,14 +57,16 @@ def limited(seconds: int) -> Iterator[None]:
 
 
 def run_job(job: Job) -> Result:
-    """One run, in this process, ended if it does not end."""
+    """Run one job in this process, under the CPU time limit."""
     with limited(CPU_S_MAX):
         return run_plan(job) if isinstance(job, Plan) else run_seed(job)
 
 
 def run_all(jobs: Iterable[Job], workers: int = 0, hash_seed: str = "") -> Runs:
-    """Run every job; ``workers``: 0 for one per core. ``hash_seed`` is PYTHONHASHSEED of all
-    workers. Closing the iterator ends the rest."""
+    """Run the jobs in ``workers`` processes, or one per core if that is 0.
+
+    ``hash_seed`` sets the workers' PYTHONHASHSEED. Closing the iterator cancels the remaining jobs.
+    """
     return spread(_run_batch, _batches(jobs), workers, hash_seed)
 
 
@@ -72,7 +76,7 @@ def spread(
     workers: int = 0,
     hash_seed: str = "",
 ) -> Generator[T, None, None]:
-    """What ``work`` makes of every batch, in worker processes."""
+    """Call ``work`` on each batch in a worker process, and yield the items that it returns."""
     workers = workers or os.cpu_count() or 1
     fresh = get_context("spawn")
     with _pinned(hash_seed), ProcessPoolExecutor(workers, fresh, _end_with_parent) as pool:
@@ -93,7 +97,7 @@ def spread(
 
 
 def _end_with_parent() -> None:
-    """A search that is killed leaves nobody behind who computes for it."""
+    """Make this worker exit when its parent dies, so that a killed search leaves no processes."""
     parent = parent_process()
     assert parent is not None
 
@@ -116,7 +120,7 @@ def _batches(jobs: Iterable[Job]) -> Iterator[tuple[Job, ...]]:
 
 @contextmanager
 def _pinned(hash_seed: str) -> Iterator[None]:
-    """Interpreters started in the body have this hash seed."""
+    """Set PYTHONHASHSEED for the interpreters that are started in the body."""
     before = os.environ.get("PYTHONHASHSEED")
     if hash_seed:
         os.environ["PYTHONHASHSEED"] = hash_seed

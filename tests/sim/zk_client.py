@@ -1,8 +1,8 @@
-"""A simulated ZooKeeper client: its wire, its session rules, its watches.
+"""A simulated ZooKeeper client, which shares no code with ``coord.protocol``.
 
-It does what the clients of ZooKeeper do and no more: nothing is sent again after a connection is
-lost (what was under way is unknown), reads come from the node it talks to, watches are set again on
-the next connection. It shares no code with ``coord.protocol``.
+It behaves like ZooKeeper's own clients. After a lost connection it resends nothing, so pending
+operations have unknown outcomes, and it sets its watches again on the next connection. Its reads
+are served locally by the connected server.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ EVENT_XID: Final = -1
 PING_XID: Final = -2
 SET_WATCHES_XID: Final = -8
 NO_SPACE: Final = -125
-"""Refused before the log: it leaves no entry."""
+"""The error for a write that is refused for lack of space, before it reaches the log."""
 WATCHED: Final = 0.7
-"""How many of the reads arm a watch."""
+"""The fraction of reads that set a watch."""
 STANDING: Final = 0.1
-"""How many requests are preceded by one that adds a standing watch."""
+"""The fraction of requests that are preceded by an addWatch."""
 
 
 class _Sent(NamedTuple):
-    """A request that waits for its answer; ``op`` is None for those about watches."""
+    """A request that is waiting for its reply. ``op`` is None if it only manages watches."""
 
     name: str
     op: Op | None
@@ -57,9 +57,9 @@ class _Sent(NamedTuple):
 
 
 class ZkClient:
-    """One client process; same use by the cluster as ``SimClient``.
+    """A ZooKeeper client process. The cluster controls it like a ``SimClient``.
 
-    Invariant: ``_sent`` holds, in order, what was sent on this connection and not answered.
+    Invariant: ``_sent`` holds this connection's unanswered requests in the order of sending.
     """
 
     def __init__(
@@ -106,24 +106,23 @@ class ZkClient:
 
     @property
     def is_idle(self) -> bool:
-        """Nothing is under way."""
+        """Whether no request is waiting for a reply."""
         return not self._sent
 
     def start(self) -> None:
-        """Begin."""
         self.process.start()
         self._connect()
         self.process.call_later(CHECK_MS, self._check)
 
     def vanish(self) -> None:
-        """Die for good: the session is left to expire."""
+        """Crash permanently, leaving the session to expire."""
         self.vanished = True
         self.history.gone(self.session, self._now())
         self.process.crash()
         self._network.process_died(self.process, power=False)
 
     def hang_up(self) -> None:
-        """Leave this node; come back on any."""
+        """Drop the connection. The client then reconnects to a random server."""
         if self._end is not None:
             self._end.close()
             self._lost()
@@ -178,11 +177,9 @@ class ZkClient:
         self._later()
 
     def on_end(self) -> None:
-        """The connection is gone."""
         self._lost()
 
     def on_item(self, item: bytes) -> None:
-        """Bytes from the node."""
         self._heard_us = self._now()
         self._rest += item
         while self._end is not None and len(self._rest) >= 4:
@@ -298,7 +295,7 @@ class ZkClient:
     # --- requests -------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """The faults are over: think no longer than HURRY_MS, the present pause included."""
+        """Limit all pauses, including the current one, to HURRY_MS. Called after the faults."""
         self.think_ms = min(self.think_ms, HURRY_MS)
         if self._pump_due and self.process.alive:
             self.process.call_soon(self._send_next)
@@ -332,7 +329,7 @@ class ZkClient:
         elif intent.kind == "sync":
             op.level = 0
         elif intent.kind == "children":
-            op.args = intent.args[:1]  # it knows no pages
+            op.args = intent.args[:1]  # ZooKeeper has no paged listings.
         self.history.ops.append(op)
         asked = None
         if intent.kind in zk_words.READS and self._stream.random() < WATCHED:
@@ -341,7 +338,7 @@ class ZkClient:
         self._request(name, arguments, op, asked)
 
     def _add_watch(self, intent: Intent) -> None:
-        """A standing watch on what is asked for next, in either mode."""
+        """Add a persistent or recursive watch on the path of the next request."""
         if not intent.args or not isinstance(intent.args[0], str):
             return
         path, mode = intent.args[0], self._stream.randrange(2)
@@ -349,7 +346,7 @@ class ZkClient:
         self._request("addWatch", {"path": path, "mode": mode}, None, asked)
 
     def _set_watches(self) -> None:
-        """What real clients do first thing on a new connection."""
+        """Restore the watches on a new connection, before any other request, as real clients do."""
         asked = self._watches.again(SET_WATCHES_XID, self._zxid)
         arguments: dict[str, Any] = {"zxid": self._zxid}
         for table, path in asked.armed:
@@ -376,7 +373,7 @@ class ZkClient:
     # --- time -----------------------------------------------------------------------------------
 
     def _check(self) -> None:
-        """Pings when nothing else was sent, and the end of patience with a silent node."""
+        """Ping on an idle connection, and leave a server that has been silent for too long."""
         self.process.call_later(CHECK_MS, self._check)
         if self._end is None:
             return

@@ -14,20 +14,20 @@ if TYPE_CHECKING:
     from tests.sim.programs import Intent
 
 MADE_UP: Final = 1 << 62
-"""Set in the ids of sessions that a node without a quorum makes up."""
+"""The bit that marks a local session id, which a server without a quorum issues."""
 KEEPS: Final = 0.3
-"""How many clients go on with such an id, which means nothing to anybody."""
+"""The probability that a client reconnects with such an id, although no server stores it."""
 TAKES_BACK: Final = 0.3
 
 
 class ReadOnlyClient(ZkClient):
-    """Reads where nothing can be written, if it comes to that; there, a write must be refused.
+    """Accepts read-only mode, and checks that a server without a quorum refuses writes.
 
-    A contact with such a node keeps no session alive, and nothing said there is in the log.
+    Requests to such a server do not keep the session alive and do not appear in the log.
     """
 
     _is_cut_off = False
-    """The node it talks to has no quorum."""
+    """Whether the connected server has no quorum."""
 
     @property
     def _is_made_up(self) -> bool:
@@ -42,7 +42,7 @@ class ReadOnlyClient(ZkClient):
         return super()._hello(session, password, read_only=True)
 
     def _forget_session(self) -> None:
-        """Another session, the same client: what it has seen it has seen."""
+        """Drop the session but keep the last zxid, so that the client never reads older state."""
         zxid = self._zxid
         self._reset_session()
         self._zxid = zxid
@@ -84,7 +84,7 @@ class ReadOnlyClient(ZkClient):
 
 
 class AskingClient(ZkClient):
-    """Asks whether its watches are there, and takes them back."""
+    """Also sends checkWatches and removeWatches requests."""
 
     def _send(self, intent: Intent) -> None:
         super()._send(intent)
@@ -92,7 +92,7 @@ class AskingClient(ZkClient):
             self._ask()
 
     def _ask(self) -> None:
-        """About a path that it watches or watched, perhaps in a way that it does not."""
+        """Check or remove a watch of a random kind, which may not exist, on a watched path."""
         paths = self._watches.paths()
         if not paths:
             return

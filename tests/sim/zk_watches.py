@@ -1,4 +1,4 @@
-"""The watches a ZooKeeper client believes to have: what it sets again on a new connection."""
+"""A ZooKeeper client's record of its watches, which it sets again on a new connection."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DISARMED_BY = {
     DATA: ("data", "exist"),
     CHILDREN: ("child",),
 }
-"""Kind of event → tables in which it disarms its path, as in ZooKeeper's own client."""
+"""Event kind → the tables from which the event removes its path, as in ZooKeeper's own client."""
 KINDS: Final = {
     1: ("child",),
     2: ("data", "exist"),
@@ -23,11 +23,11 @@ KINDS: Final = {
     4: ("persistent",),
     5: ("recursive",),
 }
-"""Kind of watch, as one asks for it or takes it back → tables."""
+"""The watcher type in checkWatches and removeWatches → the tables that it covers."""
 
 
 class ArmedWatches:
-    """Tables of paths. They outlive connections, not sessions."""
+    """The watched paths, in one table per kind. They survive a reconnect but not the session."""
 
     def __init__(self) -> None:
         names = (*ONE_SHOT, *STANDING.values())
@@ -37,11 +37,11 @@ class ArmedWatches:
         return any(self._tables.values())
 
     def paths(self) -> list[str]:
-        """Everything that is watched in any way."""
+        """Return the paths that have a watch of any kind."""
         return list(dict.fromkeys(path for table in self._tables.values() for path in table))
 
     def answered(self, asked: Asked, code: int) -> None:
-        """The answer to a request that arms, or disarms."""
+        """Update the tables from the reply to a request that sets or removes a watch."""
         if asked.what == "removeWatches" and not code:
             for name in KINDS[asked.mode]:
                 self._tables[name].pop(asked.path, None)
@@ -51,19 +51,18 @@ class ArmedWatches:
             self._tables[table][asked.path] = None
 
     def fired(self, event: Fired) -> None:
-        """What fires once is disarmed."""
+        """Remove the one-shot watches that the event triggered."""
         for table in DISARMED_BY.get(event.kind, ()):
             self._tables[table].pop(event.path, None)
 
     def again(self, xid: int, zxid: int) -> Asked:
-        """The request that sets all of them again; one-shot watches that fire are disarmed by
-        their events, as ever."""
+        """Return the request that sets all watches again. They stay armed until they fire."""
         armed = tuple((name, path) for name, table in self._tables.items() for path in table)
         return Asked(xid, "set_watches", since=zxid, armed=armed)
 
 
 def table_of(asked: Asked, code: int) -> str | None:
-    """Which watch the answer ``code`` to a request has armed."""
+    """Return the table of the watch that a request set, given its reply code, or None."""
     if asked.what == "add_watch":
         return None if code else STANDING[asked.mode]
     if asked.what == "exists" and code == NO_NODE:

@@ -1,4 +1,4 @@
-"""Intents of programs in ZooKeeper's words, and its answers in the history's."""
+"""Converts programs' intents to ZooKeeper requests, and the replies to the history's format."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _GET: Final = 4
 
 
 def request_of(intent: Intent) -> tuple[str, Args]:
-    """(operation, arguments) as ``tests.differential.operations`` encodes them."""
+    """Return the (operation, arguments) that ``tests.differential.operations`` encodes."""
     kind, args = intent.kind, intent.args
     if kind in READS:
         return READS[kind], {"path": args[0], "watch": False}
@@ -66,7 +66,7 @@ def _text(data: bytes) -> str | None:
 
 
 def multi_args(intent: Intent) -> tuple[Any, ...]:
-    """The operations of a transaction that ZooKeeper knows; others are left out."""
+    """Return a transaction's arguments without the operations that ZooKeeper lacks."""
     return (tuple(part for part in intent.args[0] if part[0] in (CREATE, DELETE, SET, CHECK)),)
 
 
@@ -75,7 +75,7 @@ def _part(part: tuple[Any, ...]) -> tuple[str, Args]:
 
 
 def body_of(kind: str, body: Any) -> tuple[Any, ...]:
-    """What the history holds of a success."""
+    """Convert the body of a successful reply to the history's format."""
     if kind in ("set", "exists"):
         return (_packed(body),)
     if kind in ("create", "get", "children"):
@@ -89,12 +89,12 @@ def body_of(kind: str, body: Any) -> tuple[Any, ...]:
     if kind == "multi_read":
         return tuple(_read_body(*result) for result in body)
     if kind == "multi" and not multi_code(body):
-        return tuple(_part_body(*result) for result in body)  # a create's without its Stat
+        return tuple(_part_body(*result) for result in body)  # A create may have no Stat.
     return ()
 
 
 def multi_code(results: list[Any]) -> int:
-    """0 if a transaction happened."""
+    """Return 0 if the transaction succeeded, and otherwise the code TRANSACTION."""
     return TRANSACTION if any(kind == _ERROR_PART for kind, _, _ in results) else 0
 
 
@@ -109,7 +109,7 @@ def _part_body(_kind: int, err: int, result: Any) -> tuple[Any, ...]:
 
 
 def _read_body(kind: int, err: int, result: Any) -> tuple[Any, ...]:
-    """One of several reads: an error alone, data with a Stat, or names without."""
+    """Convert one multi-read result: an error code, data with a Stat, or child names."""
     if kind == _ERROR_PART:
         return (result,)
     if kind == _GET:
