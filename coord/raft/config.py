@@ -1,4 +1,4 @@
-"""Tick counts, limits and switches of one node. One tick is 20 ms unless the driver says else."""
+"""The timeouts and limits of a Raft server. Times are in ticks, normally of 20 ms."""
 
 from __future__ import annotations
 
@@ -12,51 +12,52 @@ MIB = 1024 * KIB
 
 @dataclass(frozen=True, slots=True)
 class RaftConfig:
-    """What does not change while a node runs. ``validate`` checks the relations."""
+    """The settings that are fixed while a server runs."""
 
     id: NodeId
     incarnation: Incarnation
 
     election_ticks_min: int = 20
-    """A follower that has heard its leader within this many ticks helps nobody replace it
-    (dissertation §4.2.3), and a leader that has not heard a majority for as long steps down."""
+    """The shortest election timeout. A follower that has heard from its leader within this time
+    grants no votes (dissertation §4.2.3). A leader that has not heard from a majority within this
+    time steps down."""
     election_ticks_max: int = 40
     """Election timeouts are drawn uniformly from min..max, both included."""
     heartbeat_ticks: int = 5
-    """Also the pace at which lost messages, read rounds and probes are retried."""
+    """The heartbeat interval, at which lost entries, read rounds and probes are also retried."""
     failover_jitter_ticks: int = 1
-    """After the leader's link broke, a follower waits rank + [0, this) further ticks. Ticks of
-    different nodes are out of phase by up to one tick anyway, so 1 is enough jitter."""
+    """The exclusive bound on the random delay of a campaign after the link to the leader closes.
+    The default adds none, because the ticks of different servers are out of phase anyway."""
     stuck_commit_ticks: int = 100
-    """A leader whose commit or own disk has not moved for as long, with work queued, leaves."""
+    """A leader with pending entries steps down if its commit index or disk stalls this long."""
 
     max_slice_bytes: int = MIB
-    """Entries in one AppendEntries (a single larger entry still travels)."""
+    """The limit on the entries in one AppendEntries. A larger entry is sent alone."""
     max_inflight: int = 64
-    """AppendEntries in flight to one follower, and ..."""
+    """The most unacknowledged AppendEntries messages for one follower."""
     max_inflight_bytes: int = 8 * MIB
-    """... their bytes."""
+    """The limit on the total size of the unacknowledged entries for one follower."""
     max_uncommitted_bytes: int = 32 * MIB
-    """Proposals are refused while the leader's uncommitted entries exceed this."""
+    """The leader refuses proposals once its uncommitted entries reach this size."""
     max_apply_bytes: int = 4 * MIB
-    """Committed entries handed out in one Ready."""
+    """The approximate limit on the committed entries in one Ready."""
     cache_bytes: int = 8 * MIB
-    """Durable and applied entries kept in memory for followers slightly behind."""
+    """The size of the cache of applied entries, which serves followers that are slightly behind."""
 
     snapshot_chunk_bytes: int = MIB
     snapshot_retry_ticks: int = 25
-    """An unanswered chunk is offered again after this."""
+    """If a chunk is unanswered for this long, the leader asks for the follower's offset again."""
     snapshot_pause_ticks: int = 100
-    """A follower that could not use a snapshot is sent one again after this."""
+    """The delay before a new transfer to a follower that could not use a snapshot."""
 
     promotion_lag: int = 1000
-    """A learner this many entries behind the commit index, or fewer, may be promoted."""
+    """A learner may be promoted if it is at most this many entries behind the commit index."""
 
     check_quorum: bool = True
     pre_vote: bool = True
 
     def validate(self) -> None:
-        """Raises ValueError naming the first relation that does not hold."""
+        """Raise ValueError for the first setting that is out of range or conflicts with another."""
         positive = (
             "id",
             "heartbeat_ticks",

@@ -1,7 +1,9 @@
-"""Becoming leader, and ceasing to be: pre-vote, vote, tally, fast failover, transfer.
+"""Leader election: pre-vote, voting, early failover and stepping down (Raft §5.2).
 
-Votes are counted by voter, never by message: one of another term, of a pre-vote, of a learner or of
-another incarnation is nobody's.
+A term has at most one leader, because a candidate needs a majority and each voter casts one durable
+vote per term. Votes are recorded by voter, so a duplicated message counts once. Answers from other
+terms, from learners and from unlisted incarnations do not count, and a pre-vote never counts as a
+vote.
 """
 
 from __future__ import annotations
@@ -26,17 +28,17 @@ if TYPE_CHECKING:
     from coord.raft.state import Raft
 
 GRANT_PATIENCE_TICKS = 3
-"""Having just granted a pre-vote, a node holds its own campaign back for this long; two that ask
-within it ask at once."""
+"""How long a server delays its own campaign after granting a pre-vote. Two pre-votes that begin
+within this time are treated as simultaneous."""
 
 
 def may_campaign(raft: Raft) -> bool:
-    """Only a listed voter, whose disk works and whose log is not being replaced."""
+    """Whether this server is electable, has a working disk and is not installing a snapshot."""
     return raft.is_electable and raft.installing is None and not raft.disk_is_stuck
 
 
 def campaign(raft: Raft) -> None:
-    """The election timeout passed."""
+    """Start a pre-vote or an election. A server that may not campaign restarts its timer."""
     if not may_campaign(raft):
         raft.reset_timer()
     elif raft.config.pre_vote:
@@ -46,6 +48,10 @@ def campaign(raft: Raft) -> None:
 
 
 def _pre_vote(raft: Raft) -> None:
+    """Ask whether an election could succeed, before incrementing the term (dissertation §9.6).
+
+    A disconnected server thus keeps its term, and does not depose the leader when it returns.
+    """
     raft.become_pre_candidate()
     raft.pre_vote_asked_at = raft.now
     for node in raft.electorate.voters:
@@ -55,7 +61,7 @@ def _pre_vote(raft: Raft) -> None:
 
 
 def _ask(raft: Raft, node: NodeId) -> None:
-    """Changes nothing durable anywhere, so it need not wait for anything durable here."""
+    """Send a pre-vote request. It bypasses ``Raft.send``, since it depends on no durable state."""
     term, asked_at = Term(raft.term + 1), raft.pre_vote_asked_at
     last, last_term = raft.log.last, raft.log.last_term
     raft.messages.append(
@@ -64,7 +70,7 @@ def _ask(raft: Raft, node: NodeId) -> None:
 
 
 def _run(raft: Raft, *, transfer: bool) -> None:
-    """Our own vote is counted by ``own_vote_durable``, and the requests leave no earlier."""
+    """Start an election. The vote requests are held back until the new term is durable."""
     raft.become_candidate()
     raft.transfer_election = transfer
     last, last_term = raft.log.last, raft.log.last_term
@@ -76,13 +82,18 @@ def _run(raft: Raft, *, transfer: bool) -> None:
 
 
 def own_vote_durable(raft: Raft, term: Term, vote: NodeId) -> None:
-    """A hard state became durable: if it is our candidacy, our own vote counts now."""
+    """Count a candidate's vote for itself, once the hard state with that vote is durable.
+
+    Like any other vote, it must not count while a crash could still erase it and allow a second
+    vote in the same term.
+    """
     if raft.role is Role.CANDIDATE and term == raft.term and vote == raft.id:
         _record(raft, raft.id, granted=True)
 
 
 def _record(raft: Raft, voter: NodeId, *, granted: bool) -> None:
-    # The first answer stands: a duplicate changes nothing.
+    """Record an answer in the current pre-vote or election, and act once the outcome is decided."""
+    # Only a voter's first answer counts.
     raft.votes.setdefault(voter, granted)
     verdict = raft.electorate.verdict(raft.votes)
     if verdict is Verdict.PENDING:
@@ -97,7 +108,11 @@ def _record(raft: Raft, voter: NodeId, *, granted: bool) -> None:
 
 
 def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
-    """Grant if we would vote that way; remember nothing."""
+    """Grant a pre-vote if this server could vote for the sender in the proposed term.
+
+    A pre-vote is not binding, so neither the term nor the vote changes. A server with a live leader
+    does not answer a request that it would otherwise grant.
+    """
     granted = (
         message.term > raft.term
         and raft.may_vote
@@ -107,7 +122,7 @@ def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
         if raft.is_sticky:
             return
         if _goes_first(raft, message):
-            # It may have left our question unanswered when it still had a leader.
+            # Ask again, because the sender may have ignored the request while it had a leader.
             _ask(raft, message.frm)
             return
         _make_way(raft)
@@ -117,8 +132,12 @@ def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
 
 
 def _goes_first(raft: Raft, message: PreVoteRequest) -> bool:
-    """Two that ask at once would win both, and then split the votes: of equal logs, the higher id
-    goes on. But not from behind: the other must refuse whoever asks for a term it has reached."""
+    """Whether this server continues its own pre-vote instead of granting the sender's.
+
+    Two simultaneous pre-votes could both succeed and then split the vote. If the logs are equal,
+    the server with the higher id therefore continues. It yields if its term is behind the sender's,
+    because the sender refuses a pre-vote for a term that it has already reached.
+    """
     return (
         raft.role is Role.PRE_CANDIDATE
         and message.term <= raft.term + 1
@@ -129,7 +148,7 @@ def _goes_first(raft: Raft, message: PreVoteRequest) -> bool:
 
 
 def _make_way(raft: Raft) -> None:
-    """Somebody else is about to campaign: give it the time to."""
+    """Abandon or delay this server's campaign, so that the other candidate has time to win."""
     if raft.role is Role.PRE_CANDIDATE:
         raft.become_follower(raft.term, NO_NODE)
     if raft.failover_ticks:
@@ -139,7 +158,7 @@ def _make_way(raft: Raft) -> None:
 
 
 def on_pre_vote_response(raft: Raft, message: PreVoteResponse) -> None:
-    """Count it if it answers the pre-vote under way."""
+    """Count a voter's answer if it belongs to the current pre-vote."""
     if raft.role is not Role.PRE_CANDIDATE or not _counts(raft, message):
         return
     if message.asked_at != raft.pre_vote_asked_at:
@@ -151,7 +170,16 @@ def on_pre_vote_response(raft: Raft, message: PreVoteResponse) -> None:
 
 
 def on_vote_request(raft: Raft, message: VoteRequest) -> None:
-    """The rule of Raft §5.2 and §5.4.1: one vote per term, to an up-to-date log only."""
+    """Grant at most one vote per term, and only to a candidate whose log is up to date.
+
+    Any two majorities share a voter, so one vote per term allows only one leader (Raft §5.2). For
+    the same reason, every winning majority includes a voter that has each committed entry. That
+    voter refuses a candidate whose log is behind its own, so a new leader has all committed entries
+    (§5.4.1).
+
+    The response waits until the vote is durable. Otherwise this server could crash, forget the
+    vote, and vote for another candidate in the same term.
+    """
     free = raft.vote == message.frm or (raft.vote == NO_NODE and raft.leader == NO_NODE)
     granted = (
         free and raft.may_vote and raft.log.is_up_to_date(message.last_index, message.last_term)
@@ -161,14 +189,13 @@ def on_vote_request(raft: Raft, message: VoteRequest) -> None:
             raft.become_follower(raft.term, NO_NODE)
         raft.vote = message.frm
         raft.reset_timer()
-    # A refusal that follows from a vote cast is as dependent on it as the vote itself.
+    # A refusal waits too, because it may result from a vote that is not durable yet.
     raft.messages_after.append(
         VoteResponse(message.frm, raft.id, raft.incarnation, raft.term, granted)
     )
 
 
 def on_vote_response(raft: Raft, message: VoteResponse) -> None:
-    """Count it if we are still a candidate in that term."""
     if raft.role is Role.CANDIDATE and _counts(raft, message):
         _record(raft, message.frm, granted=message.granted)
 
@@ -178,13 +205,21 @@ def _counts(raft: Raft, message: Message) -> bool:
 
 
 def ignores_candidate(raft: Raft, message: Message) -> bool:
-    """A vote request of a higher term that must not even raise ours: the leader is alive
-    (dissertation §4.2.3), unless it asked for the election itself."""
+    """Whether to ignore a vote request without even adopting its higher term.
+
+    A server with a live leader does so, unless the leader itself asked for the election
+    (dissertation §4.2.3).
+    """
     return isinstance(message, VoteRequest) and not message.transfer and raft.is_sticky
 
 
 def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
-    """The leader hands over: campaign at once and skip the pre-vote, its followers are sticky."""
+    """Campaign immediately at the leader's request (dissertation §3.10).
+
+    The pre-vote is skipped, because the other followers still have a live leader and would ignore
+    it. A request that may have been delayed is dropped, since it could depose a leader that has
+    abandoned the transfer and is accepting writes again.
+    """
     if message.frm != raft.leader or _was_silent(raft) or raft.now < raft.ignore_timeout_now_until:
         return
     if raft.role is Role.FOLLOWER and may_campaign(raft):
@@ -192,15 +227,19 @@ def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
 
 
 def _was_silent(raft: Raft) -> bool:
-    """Whatever comes from the leader now may have waited behind a partition. If it is an order to
-    campaign, the leader has given up that transfer: it waits no longer than an election timeout."""
+    """Whether the leader has been silent for at least the shortest election timeout.
+
+    Its next messages may have been delayed by a partition for longer than a transfer lasts.
+    """
     return raft.now - raft.leader_heard >= raft.config.election_ticks_min
 
 
 def link_lost(raft: Raft, peer: NodeId) -> None:
-    """EOF or reset on the leader's link: most likely its process died. Once per leader and term.
+    """Schedule an early campaign if the link to the leader has closed.
 
-    Voters campaign in order of rank among the voters left, a tick apart, so as not to collide.
+    EOF or a reset usually means that the leader's process died, so the follower need not wait for
+    its election timeout. The remaining voters campaign one tick apart, in order of id, to avoid a
+    split vote. This happens once per leader and term, and a message from the leader cancels it.
     """
     mark = (peer, raft.term)
     if peer != raft.leader or raft.role is not Role.FOLLOWER or raft.failover_used == mark:
@@ -215,7 +254,7 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
 
 
 def leader_is_alive(raft: Raft, leader: NodeId) -> None:
-    """A valid message of the leader of our term arrived: follow it."""
+    """Follow the sender of a leader's message in the current term, and reset the election timer."""
     if raft.leader not in (NO_NODE, leader):
         detail = f"{raft.leader} and {leader} lead term {raft.term}"
         raise InvariantViolation("election-safety", detail)
@@ -231,7 +270,7 @@ def leader_is_alive(raft: Raft, leader: NodeId) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Anybody but the leader: one tick closer to campaigning."""
+    """Advance the timers of a server that is not the leader, and campaign if one expires."""
     raft.election_elapsed += 1
     if raft.failover_ticks:
         raft.failover_ticks -= 1
@@ -243,9 +282,10 @@ def tick(raft: Raft) -> None:
 
 
 def step_down(raft: Raft, reason: str) -> None:
-    """Leader: give up the office within the term, and name a successor if one is at hand.
+    """Become a follower in the same term, and ask a suitable voter to campaign immediately.
 
-    The nudge is only a shortcut: it may be lost, and whoever gets it still needs a majority.
+    The request only shortens the time without a leader. It may be lost, and its receiver still has
+    to win an election.
     """
     assert raft.is_leader
     raft.note(f"steps down: {reason}")
@@ -257,6 +297,7 @@ def step_down(raft: Raft, reason: str) -> None:
 
 
 def _best_successor(raft: Raft) -> NodeId:
+    """The active voter with the highest match index, if that covers the commit index."""
     candidates = [
         (progress.match, -node)
         for node, progress in raft.progress.items()

@@ -1,4 +1,4 @@
-"""Who decides: the configuration in force, ready for counting, and the ones it may fall back to.
+"""Counts majorities in a configuration, and recovers the configurations from the log.
 
 A configuration takes effect when it is appended, not when it commits (Raft §6), so truncation can
 bring an older one back.
@@ -21,58 +21,64 @@ if TYPE_CHECKING:
 
 
 class Electorate:
-    """A Membership prepared for counting. Immutable; a new one is made for each configuration."""
+    """An immutable view of one Membership, prepared for counting votes and acknowledgements."""
 
     __slots__ = ("incoming", "index", "members", "membership", "outgoing", "voters")
 
     def __init__(self, membership: Membership, index: Index) -> None:
         self.membership = membership
         self.index = index
-        """Of the CONFIG entry; committed once the commit index reaches it."""
+        """The index of the CONFIG entry. For a configuration recovered from a snapshot or at
+        startup, it may be a later committed index."""
         self.members: dict[NodeId, Incarnation] = {
             m.id: m.incarnation for m in (*membership.outgoing, *membership.members)
         }
-        """Everybody who receives the log: of an id being replaced, the new incarnation."""
+        """Every server that receives the log. An id being replaced has its new incarnation."""
         self.incoming: list[NodeId] = [m.id for m in membership.voters]
         self.outgoing: list[NodeId] = [
             m.id if self.members[m.id] == m.incarnation else NO_NODE for m in membership.outgoing
         ]
-        """NO_NODE stands for a voter whose disk is gone: it counts in the total, and never
-        agrees to anything. Its id may belong to its replacement, which must not speak for it."""
+        """The outgoing voters, with NO_NODE for one whose disk was wiped. That voter counts towards
+        the total but never agrees. Its replacement has the same id but not its votes or entries,
+        and must not be counted for it."""
         self.voters: list[NodeId] = sorted({*self.incoming, *self.outgoing} - {NO_NODE})
-        """Of either configuration."""
+        """The voters of both configurations, sorted by id."""
 
     def lists(self, node: NodeId, incarnation: Incarnation) -> bool:
-        """This data directory, not merely this id, is a member."""
+        """Whether the server is a member with this incarnation."""
         return self.members.get(node) == incarnation
 
     def is_voter(self, node: NodeId, incarnation: Incarnation) -> bool:
-        """This data directory may vote, be counted and campaign."""
+        """Whether the server is an incoming or outgoing voter with this incarnation."""
         return node in self.voters and self.lists(node, incarnation)
 
     def agreed(self, values: Mapping[NodeId, int]) -> int:
-        """The highest value that a majority (while joint: of each configuration) reaches."""
+        """The highest value that a majority of the voters has reached.
+
+        A joint configuration needs separate majorities of the incoming and the outgoing voters.
+        Each decision then overlaps with any that servers still using only one of the two
+        configurations could make (Raft §6).
+        """
         first = agreed([values[node] for node in self.incoming])
         if not self.outgoing:
             return first
         return min(first, agreed([values[node] if node else 0 for node in self.outgoing]))
 
     def is_decided_by(self, one: NodeId, other: NodeId) -> bool:
-        """These two different nodes alone are a majority (while joint: of each configuration)."""
+        """Whether two distinct servers form a majority, of both configurations if joint."""
         incoming, outgoing = self.incoming, self.outgoing
         if 2 * ((one in incoming) + (other in incoming)) <= len(incoming):
             return False
         return not outgoing or 2 * ((one in outgoing) + (other in outgoing)) > len(outgoing)
 
     def verdict(self, votes: Mapping[NodeId, bool]) -> Verdict:
-        """Outcome of an election."""
         return joint_verdict(self.incoming, self.outgoing, votes)
 
 
 def recover(log: RaftLog, storage: Storage) -> list[Electorate]:
-    """The configuration as of the applied index and every later one in the log, in order.
+    """The configuration at the applied index and every later one in the log, oldest first.
 
-    Uncommitted ones are in force as well but may yet be truncated, so both are needed.
+    The newest is in force. The earlier ones are needed because it may still be truncated.
     """
     _, newest, marker = storage.initial_state()
     found = _scan(storage, Index(log.applied + 1), log.last)

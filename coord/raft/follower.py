@@ -1,4 +1,4 @@
-"""Follower: accept entries and heartbeats from the leader of the term (Raft §5.3)."""
+"""The follower's side of log replication (Raft §5.3)."""
 
 from __future__ import annotations
 
@@ -17,14 +17,21 @@ if TYPE_CHECKING:
 
 
 def on_append_entries(raft: Raft, message: AppendEntries) -> None:
-    """Check the position, drop what conflicts, append what is new, acknowledge once durable."""
+    """Append the leader's entries if the entry before them matches, and acknowledge them.
+
+    This consistency check maintains the Log Matching Property (Raft §5.3): two logs that have an
+    entry with the same index and term are identical up to that entry. An acknowledgement can
+    therefore vouch for the whole log up to its index. Without the check, a follower could keep a
+    deposed leader's entries underneath the new ones and later apply them.
+    """
     leader_is_alive(raft, message.frm)
     if raft.installing is not None:
         return  # the log is being replaced; the leader will try again
     log = raft.log
     previous = message.prev_index
     if previous < log.commit:
-        # Committed entries equal the leader's; they may even be compacted away here.
+        # Committed entries match the leader's, and this server may have compacted them. Acknowledge
+        # the commit index, so that the leader continues from there.
         entries = message.entries
         if entries is None:
             require_remembered(raft, previous, message.prev_term)
@@ -41,34 +48,45 @@ def on_append_entries(raft: Raft, message: AppendEntries) -> None:
         assert message.entries.first == previous + 1, "entries do not follow their predecessor"
         _append(raft, message.entries)
         verified = message.entries.last
-    # Beyond what this message verified our log may still differ from the leader's.
+    # Entries after ``verified`` may be left over from an earlier leader, so the leader's commit
+    # index must not be applied to them (Raft fig. 2).
     if log.commit_to(min(message.commit, verified)):
         raft.prune_configurations()
     acknowledge(raft, message.frm, verified)
 
 
 def require_remembered(raft: Raft, index: Index, term: Term) -> None:
-    """The leader has ``term`` at ``index``. Raise ForgottenEntryError if another entry is committed
-    there: to follow would be to lose it here too, and to differ from the leader in silence."""
+    """Raise ForgottenEntryError if the leader's entry differs from one that is committed here.
+
+    ``term`` is the leader's term at ``index``. Raft rules out a difference unless other servers
+    have lost data that they acknowledged. Following such a leader would either lose the entry here
+    too or let the replicas diverge unnoticed.
+    """
     own = raft.log.term(index)
     if index <= raft.log.commit and own not in {None, term}:
         raise ForgottenEntryError(index, own or 0, raft.leader, term)
 
 
 def _append(raft: Raft, entries: LogSlice) -> None:
+    """Append the entries that are new, truncating the log only at an actual conflict.
+
+    A delayed or duplicated message may repeat entries that the log already has. Truncating after
+    them would remove later entries that this server has acknowledged, and that may be committed.
+    """
     log = raft.log
     if entries.first == log.last + 1:
         raft.append(entries)
         return
     conflict = log.first_conflict(entries)
     if conflict is None:
-        return  # all here already: a delayed message must not truncate what followed it
+        return
     if conflict <= log.last:
         raft.truncate(conflict)
     raft.append(sub_slice(entries, conflict, entries.last))
 
 
 def _reject(raft: Raft, message: AppendEntries) -> None:
+    """Reject the entries, with a hint at the last index where the two logs could match."""
     log = raft.log
     hint = log.find_at_most(Index(min(message.prev_index, log.last)), message.prev_term)
     raft.send(
@@ -85,8 +103,9 @@ def _reject(raft: Raft, message: AppendEntries) -> None:
 
 
 def acknowledge(raft: Raft, leader: NodeId, match: Index) -> None:
-    """Queue an acknowledgement that leaves once everything up to now is durable.
+    """Queue an acknowledgement, to be sent once everything appended so far is durable.
 
+    The leader counts it towards a commit, so the entries must survive a crash of this server.
     Acknowledgements are cumulative, so one per Ready is enough.
     """
     pending = raft.pending_ack
@@ -96,7 +115,11 @@ def acknowledge(raft: Raft, leader: NodeId, match: Index) -> None:
 
 
 def on_heartbeat(raft: Raft, message: Heartbeat) -> None:
-    """The leader lives. If we hold what it says is committed, so is all of ours up to there."""
+    """Adopt the leader's commit index if possible, and answer the heartbeat round.
+
+    A heartbeat has no preceding entry to check, so the follower commits only if it has the named
+    entry with the same term. By the Log Matching Property, all earlier entries then match too.
+    """
     leader_is_alive(raft, message.frm)
     log = raft.log
     if (
@@ -113,7 +136,7 @@ def on_heartbeat(raft: Raft, message: Heartbeat) -> None:
 
 
 def on_leader_durable(raft: Raft, message: AppendAccepted) -> None:
-    """The leader's own disk has its log up to ``match``."""
+    """Record how much of its log the leader has on disk, and commit if that makes a majority."""
     is_voter = raft.electorate.is_voter(message.frm, message.incarnation)
     if message.frm == raft.leader and is_voter:
         raft.leader_match = max(raft.leader_match, message.match)
@@ -121,10 +144,16 @@ def on_leader_durable(raft: Raft, message: AppendAccepted) -> None:
 
 
 def count_with_leader(raft: Raft) -> None:
-    """Commit what the leader and this node hold durably if the two are a majority.
+    """Commit what both the leader and this follower have on disk, if the two are a majority.
 
-    As when a leader counts: only an entry of the term, which is the leader's own, so that the logs
-    are equal up to there (§5.3), and no later leader can be without it (§5.4.2).
+    This extension of Raft saves the follower's clients a round trip to the leader
+    (docs/internals/decisions/0045-followers-count-too.md). It uses the leader's own rule, so only
+    an entry of the current term is committed by counting. Such an entry came from this leader,
+    which proves that the two logs match up to it (Raft §5.3). Once it is durable on a majority,
+    every later leader must have it. That is not true of an entry from an earlier term (§5.4.2).
+
+    The follower's commit index may then be ahead of the leader's. ``Raft.reported_durable`` keeps
+    reads linearizable despite that.
     """
     log = raft.log
     index = Index(min(log.stable, raft.leader_match))

@@ -1,4 +1,4 @@
-"""Leader: heartbeats, which carry the commit index and the number of a read round."""
+"""The leader's heartbeats, which carry the commit index and the number of a read round."""
 
 from __future__ import annotations
 
@@ -13,11 +13,16 @@ if TYPE_CHECKING:
 
 
 def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index) -> None:
-    """The commit index is capped at ``known``, what the follower holds, or it could make no use of
-    it. It checks the term all the same: a wiped disk may have come back under the same id."""
+    """Send a heartbeat whose commit index is capped at ``known``.
+
+    ``known`` is the last entry that the follower is expected to have, and the follower could not
+    use a higher index. The entry's term is included so that the follower can check it, because the
+    entry may have been lost in transit or the server wiped.
+    """
     commit = Index(min(raft.log.commit, known))
     commit_term = raft.log.term(commit)
-    if commit_term is None:  # compacted: it will learn from what brings it up to date
+    # The entry is compacted. The follower learns the commit index when it catches up.
+    if commit_term is None:
         commit, commit_term = Index(0), Term(0)
     progress.commit_sent = max(progress.commit_sent, commit)
     raft.send(
@@ -41,10 +46,11 @@ def broadcast_heartbeats(raft: Raft) -> None:
 
 
 def announce_commit(raft: Raft, progress: Progress) -> None:
-    """Tell a follower of a commit index it has not heard about; no answer wanted.
+    """Send a follower the commit index if it is new to that follower. No response is requested.
 
-    One whose clients wait is told before it has acknowledged the entries: they were sent before
-    this, it checks the term, and applies them as soon as its own disk has them.
+    If the follower's clients are waiting, the leader does not wait for it to acknowledge the
+    entries first. They were sent ahead of this message, the follower checks the term, and it
+    applies them only when they are on its own disk.
     """
     sent, known = progress.commit_sent, progress.match
     if progress.id in raft.awaiting and progress.state is ProgressState.REPLICATE:
@@ -56,9 +62,12 @@ def announce_commit(raft: Raft, progress: Progress) -> None:
 
 
 def _tell_what_is_durable(raft: Raft, progress: Progress, known: Index) -> bool:
-    """The same acknowledgement that followers give, for one that makes a majority with us: it
-    commits by counting, a round trip earlier. Only when nothing else is under way: under load the
-    next entries follow at once, and bring news of the commit index with them."""
+    """Report the leader's durable index if the follower can commit with it. Returns True if sent.
+
+    A follower that forms a majority with the leader then commits a round trip earlier
+    (``follower.count_with_leader``). The report is sent only when the leader's whole log is durable
+    and has been sent. Under load, the next entries follow at once and carry the commit index.
+    """
     log = raft.log
     durable = log.stable
     if not max(progress.commit_sent, log.commit) < durable == log.last == known:

@@ -1,6 +1,6 @@
-"""RaftLog: one view of the durable log and the tail in memory, with the marks that move over it.
+"""Presents the durable log and its in-memory tail as one log, and tracks positions in it.
 
-Order of the marks: first - 1 ≤ applied ≤ cursor ≤ min(commit, stable), and stable ≤ handed ≤ last.
+Invariant: first - 1 ≤ applied ≤ cursor ≤ min(commit, stable), and stable ≤ handed ≤ last.
 """
 
 from __future__ import annotations
@@ -17,13 +17,17 @@ if TYPE_CHECKING:
 
 
 HANDED_OUT_MAX = 4_096
-"""Entries handed out and not applied yet, beyond which no more are."""
+"""Delivery of committed entries pauses while the driver has this many left to apply."""
 BACKLOG_CACHES = 4
-"""So many times ``cache_bytes`` may wait in memory to be applied; the rest is read from storage."""
+"""Unapplied entries may occupy this multiple of ``cache_bytes``. Beyond it, the oldest committed
+ones are evicted and later read back from storage."""
 
 
 class RaftLog:
-    """Reads go to the tail if it holds the entry, else to storage, which then has it durably."""
+    """The Raft log. Entries are read from the tail if it has them, and otherwise from storage.
+
+    Invariant: every entry before the tail is durable.
+    """
 
     __slots__ = (
         "_storage",
@@ -54,16 +58,16 @@ class RaftLog:
         self.last: Index = last
         """Index of the newest entry. Invariant: ``tail.last``."""
         self.stable: Index = last
-        """Durable up to here, and no write under way will undo it. Invariant: ≤ handed."""
+        """The last entry that is durable and that no unfinished write will truncate."""
         self.handed: Index = last
-        """Given to the driver to write. Invariant: stable ≤ handed ≤ last."""
+        """The last entry given to the driver to write. Invariant: stable ≤ handed ≤ last."""
         start = Index(max(applied, self.first - 1))
         self.commit: Index = start
-        """Known to be committed. Invariant: never decreases, ≤ last."""
+        """The last entry known to be committed. Invariant: never decreases, and ≤ last."""
         self.cursor: Index = start
-        """Given to the driver to apply. Invariant: applied ≤ cursor ≤ min(commit, stable)."""
+        """The last entry given to the driver to apply."""
         self.applied: Index = start
-        """Applied by the state machine."""
+        """The last entry that the driver has reported as applied."""
         require(start <= last, "applied-within-durable", f"applied {start}, durable {last}")
 
     def term(self, index: Index) -> Term | None:
@@ -77,13 +81,13 @@ class RaftLog:
         return self._storage.term(index)
 
     def append(self, entries: LogSlice) -> int:
-        """Add entries at the end; gives their size in memory."""
+        """Append entries and return their size in memory."""
         size = self.tail.append(entries)
         self.last, self.last_term = self.tail.last, entries.term
         return size
 
     def truncate(self, index: Index) -> None:
-        """Forget ``index`` and everything after it, durable or not."""
+        """Remove the entries from ``index`` on, durable or not. They must be uncommitted."""
         if not self.commit < index <= self.last:
             detail = f"truncation from {index}, committed up to {self.commit}"
             raise InvariantViolation("committed-for-ever", detail)
@@ -96,14 +100,14 @@ class RaftLog:
         self.last, self.last_term = before, term
 
     def restore(self, index: Index, term: Term) -> None:
-        """Start over after an installed snapshot: nothing but its marker is left."""
+        """Reset to an empty log that follows an installed snapshot."""
         self.tail.restart(Index(index + 1))
         self.first = Index(index + 1)
         self.marker_term = self.last_term = term
         self.last = self.stable = self.handed = self.commit = self.cursor = self.applied = index
 
     def compact(self, first: Index) -> None:
-        """The driver cut the durable log: entries before ``first`` are gone."""
+        """Stop using the entries before ``first``, which the driver is about to compact."""
         if first <= self.first:
             return
         require(
@@ -118,21 +122,24 @@ class RaftLog:
         self.tail.evict(Index(first - 1), 0)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """The log holds (index, term), so it is equal to any log that does, up to there."""
+        """Whether the log has this entry, and so equals any other such log up to it (Raft §5.3)."""
         return self.term(index) == term
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:
-        """A log that ends in (index, term) is at least as up to date as this one (§5.4.1)."""
+        """Whether a log that ends in (index, term) is at least as up to date as this one.
+
+        The later last term wins, and the longer log wins if the last terms are equal (Raft §5.4.1).
+        """
         return (term, index) >= (self.last_term, self.last)
 
     def find_at_most(self, index: Index, term: Term) -> Index:
-        """The last index ≤ ``index`` whose term is ≤ ``term``; the marker's if there is none.
+        """The last index ≤ ``index`` whose term is ≤ ``term``, or the marker's if there is none.
 
-        Terms only grow along the log, so a binary search does.
+        Terms never decrease along the log, which allows a binary search.
         """
         low, high = int(self.first) - 1, int(min(index, self.last))
         if high < low:
-            return index  # compacted here: only a snapshot can tell
+            return index  # The entry is compacted, so its term is unknown.
         while low < high:
             middle = (low + high + 1) // 2
             if (self.term(Index(middle)) or 0) <= term:
@@ -142,10 +149,10 @@ class RaftLog:
         return Index(low)
 
     def first_conflict(self, entries: LogSlice) -> Index | None:
-        """The first entry of ``entries`` that differs from what the log holds at its index, or lies
-        beyond the end; None if all are here. The entry before the run must match already.
+        """The index of the first of ``entries`` that the log lacks, or None if it has them all.
 
-        Where the log agrees it agrees on a prefix of the run (Log Matching).
+        The entry before the batch must already match. By the Log Matching Property, the matching
+        entries are a prefix of the batch, which allows a binary search.
         """
         low, high = int(entries.first), int(min(entries.last, self.last)) + 1
         if low < high and self.term(Index(high - 1)) == entries.term:
@@ -159,19 +166,21 @@ class RaftLog:
         return None if low > entries.last else Index(low)
 
     def entries(self, first: Index, max_bytes: int) -> tuple[LogSlice, int]:
-        """As many entries from ``first`` as fit, of one term and kind, at least one; and about
-        how many bytes that is."""
+        """One batch that starts at ``first``, and its approximate size.
+
+        The batch is limited to ``max_bytes``, but has at least one entry.
+        """
         if first >= self.tail.first:
             return self.tail.gather(first, max_bytes)
         entries = joined(self._storage.slices(first, Index(self.tail.first - 1), max_bytes))
         return entries, payload_bytes(entries)
 
     def is_cached(self, index: Index) -> bool:
-        """Reading this entry needs no storage."""
+        """Whether the entry can be read from memory."""
         return index >= self.tail.first
 
     def take_unhanded(self) -> list[LogSlice]:
-        """Entries the driver has not been told to write yet, in order."""
+        """Return the entries that the driver has yet to write, and mark them as handed over."""
         if self.handed == self.tail.last:
             return []
         slices = self.tail.read(Index(self.handed + 1), self.tail.last)
@@ -180,18 +189,25 @@ class RaftLog:
 
     @property
     def applicable(self) -> Index:
-        """How far the state machine may go: committed, and durable on this very node."""
+        """The last entry that may be applied: committed, and durable on this server.
+
+        Other servers can commit an entry before this server's write finishes. If it were applied
+        then, a crash could leave the state machine ahead of the log. Recovery treats that as proof
+        that the log has lost entries.
+        """
         return min(self.commit, self.stable)
 
     @property
     def may_hand_out(self) -> bool:
-        """There is something to apply, and not too much of what was handed out is unapplied: a
-        backlog stays in the log and does not gather in the driver's memory."""
+        """Whether there are entries to apply and the driver has room for them.
+
+        The limit keeps a backlog in the log instead of in the driver's memory.
+        """
         cursor = self.cursor
         return cursor < self.applicable and cursor - self.applied < HANDED_OUT_MAX
 
     def take_committed(self, max_bytes: int) -> list[LogSlice]:
-        """The next entries to apply, cut at about ``max_bytes``; none if there are none."""
+        """Return the next entries to apply, up to about ``max_bytes``, and advance the cursor."""
         limit = self.applicable
         slices: list[LogSlice] = []
         while self.cursor < limit and max_bytes > 0:
@@ -211,7 +227,7 @@ class RaftLog:
         return slices
 
     def commit_to(self, index: Index) -> bool:
-        """Raise the commit index; True if it moved. It never goes back."""
+        """Raise the commit index and return whether it moved. A lower ``index`` is ignored."""
         if index <= self.commit:
             return False
         if index > self.tail.last:
@@ -220,7 +236,7 @@ class RaftLog:
         return True
 
     def stable_to(self, index: Index) -> None:
-        """A write up to ``index`` is durable."""
+        """Record that the log is durable up to ``index``."""
         if index > self.handed:
             detail = f"durable up to {index}, written up to {self.handed}"
             raise InvariantViolation("durable-within-log", detail)
@@ -229,7 +245,7 @@ class RaftLog:
             self.tail.evict(min(self.commit, self.stable), self.cache_bytes)
 
     def applied_to(self, index: Index) -> None:
-        """The state machine has applied up to ``index``; the cache may shrink."""
+        """Record that the entries up to ``index`` are applied, and trim the cache."""
         if index > self.cursor:
             detail = f"applied {index}, committed here {self.cursor}"
             raise InvariantViolation("applied-within-commit", detail)

@@ -1,10 +1,15 @@
-"""Changing the configuration by joint consensus (Raft §6).
+"""Membership changes by joint consensus (Raft §6).
 
-One change at a time, only after an entry of the current term has committed (else two leaders could
-each act on a configuration the other never saw), and the way back out of a joint configuration is
-automatic.
+Servers adopt a configuration at different times. If the voters changed in one step, a majority of
+the old voters and a majority of the new ones could each elect a leader. A change of voters
+therefore takes two entries. The first is a joint configuration, in which every decision needs both
+majorities. When it commits, the leader appends the new configuration alone. A change that keeps the
+same voters takes one entry.
 
-A configuration takes effect when it is appended, so one whose majority is dead can be neither
+Only one change is in progress at a time, and a leader starts none before it has committed an entry
+of its own term. Otherwise two leaders could each act on a configuration that the other never saw.
+
+A configuration takes effect when it is appended, so one without a live majority could be neither
 committed nor undone. The leader therefore holds each change back until a majority of the new voters
 has answered a heartbeat that was sent after the request.
 """
@@ -45,7 +50,7 @@ _EXPLANATIONS = {
 
 
 class RaftRefusal(Exception):  # noqa: N818 (a refusal is an answer, not an error)
-    """The request cannot be taken up now; ``reason`` is a stable word. Nothing happened."""
+    """Raft refused a request, which had no effect. ``reason`` is a stable identifier."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(reason)
@@ -95,6 +100,7 @@ def _is_confirmed(raft: Raft, change: MembershipChange) -> bool:
 
 
 def _append(raft: Raft, membership: Membership) -> Index:
+    """Append the first entry of a change, which is a joint configuration if the voters differ."""
     current = raft.electorate
     if _identities(membership.voters) == _identities(current.membership.voters):
         return append_configuration(raft, Membership(_sorted(membership.members)))
@@ -103,7 +109,7 @@ def _append(raft: Raft, membership: Membership) -> Index:
 
 
 def promote_joining(raft: Raft) -> None:
-    """Leader, now and then: a joining learner that has caught up becomes a voter."""
+    """Propose the promotion of joining learners that have caught up. Called at each heartbeat."""
     if all(m.role is not MemberRole.JOINING for m in raft.electorate.membership.members):
         return
     ready = {node for node, progress in raft.progress.items() if is_caught_up(raft, progress)}
@@ -112,7 +118,7 @@ def promote_joining(raft: Raft) -> None:
         for m in raft.electorate.membership.members
     )
     if members != raft.electorate.membership.members:
-        with suppress(RaftRefusal):  # the next time will do
+        with suppress(RaftRefusal):  # The next call tries again.
             propose(raft, Membership(members))
 
 
@@ -125,6 +131,11 @@ def _identities(members: tuple[Member, ...]) -> set[tuple[NodeId, Incarnation]]:
 
 
 def _check(raft: Raft, wanted: Membership) -> None:
+    """Raise RaftRefusal if ``wanted`` is malformed or adds a voter that is not ready.
+
+    A new voter must first catch up as a learner. Otherwise it would enlarge the majority while
+    unable to acknowledge new entries, which could stall commits (dissertation §4.2.1).
+    """
     if wanted.outgoing:
         raise RaftRefusal("joint_is_automatic")
     if not wanted.voters:
@@ -146,16 +157,22 @@ def _check(raft: Raft, wanted: Membership) -> None:
 
 
 def is_caught_up(raft: Raft, progress: Progress) -> bool:
-    """Leader: making this learner a voter would not hold up commits for long. It holds the entry
-    that lists it: before, it would take itself for stranger to its id, and vote for nobody."""
+    """Leader only: whether promoting this learner would not delay commits for long.
+
+    The learner must also have the newest configuration entry. Before that, its log may list an
+    earlier incarnation under its id, and it would refuse to vote (``Raft.may_vote``).
+    """
     lag = raft.log.commit - progress.match
     knows_itself = progress.match >= raft.electorate.index
     return raft.is_active(progress.id) and knows_itself and lag <= raft.config.promotion_lag
 
 
 def after_commit(raft: Raft) -> None:
-    """Leader: the newest configuration is committed. Leave it if it is joint; leave office if it
-    does not list us as a voter."""
+    """Leader only: take the next step of a change, now that the newest configuration is committed.
+
+    A joint configuration is followed by the new one alone. A leader that is not a voter in the new
+    configuration steps down once that has committed (Raft §6), after announcing the commit.
+    """
     membership = raft.electorate.membership
     if membership.is_joint:
         append_configuration(raft, Membership(membership.members))

@@ -1,12 +1,11 @@
-"""What nodes say to each other: one class per message.
+"""The messages that Raft servers exchange.
 
-Every message carries the sender's term and incarnation. Plain slotted dataclasses: they are made
-per batch and per follower, and freezing would triple their cost. Treat them as immutable; the one
-exception is ``InstallSnapshot.data``, which the driver fills in.
+Treat messages as immutable. The dataclasses are not frozen because messages are created for each
+batch and follower, and freezing would triple their cost.
 
-Those that every write needs have an ``__init__`` of their own: the one that ``dataclass`` makes is
-not compiled with this module and costs five times as much. Each sets the header itself: mypyc makes
-wrong C of a dataclass that inherits an ``__init__``.
+The messages that every write needs have a handwritten ``__init__``, because mypyc does not compile
+the generated one, which costs five times as much. Each of them sets the header fields itself,
+because mypyc generates wrong C for a dataclass that inherits an ``__init__``.
 """
 
 from __future__ import annotations
@@ -18,30 +17,36 @@ from coord.raft.types import Incarnation, Index, LogSlice, NodeId, SnapshotMeta,
 
 @dataclass(slots=True)
 class Message:
-    """Header common to all. ``term`` is the sender's, save in the pre-vote pair."""
+    """The header of every message. ``term`` is the sender's, except in pre-vote messages."""
 
     to: NodeId
     frm: NodeId
     incarnation: Incarnation
-    """Of the sender's data directory."""
+    """The incarnation of the sender."""
     term: Term
 
 
 @dataclass(slots=True)
 class PreVoteRequest(Message):
-    """Would you vote for me in ``term`` (the sender's + 1)? Changes nothing at the receiver
-    (dissertation §9.6)."""
+    """Asks whether the receiver would vote for the sender (dissertation §9.6).
+
+    ``term`` is the sender's term plus one. The receiver changes neither its term nor its vote.
+    """
 
     last_index: Index
     last_term: Term
     asked_at: int
-    """Names the round: ticks since the start of who asks."""
+    """The sender's tick count when the pre-vote began, which identifies this pre-vote."""
 
 
 @dataclass(slots=True)
 class PreVoteResponse(Message):
-    """``term`` is the one asked about if granted, the responder's own if not. ``asked_at`` is the
-    request's: an answer that waited behind a partition belongs to a round that is over."""
+    """The answer to a PreVoteRequest.
+
+    ``term`` is the requested term if the pre-vote is granted, and otherwise the responder's own.
+    ``asked_at`` is copied from the request, so that a delayed answer is not counted in a later
+    pre-vote.
+    """
 
     granted: bool
     asked_at: int
@@ -49,8 +54,11 @@ class PreVoteResponse(Message):
 
 @dataclass(slots=True)
 class VoteRequest(Message):
-    """RequestVote (Raft §5.2). ``transfer``: the leader asked for this election itself, so
-    stickiness to it does not apply (dissertation §4.2.3)."""
+    """RequestVote (Raft §5.2).
+
+    ``transfer`` means that the leader asked for this election, so the receiver considers the
+    request even though it has a live leader (dissertation §4.2.3).
+    """
 
     last_index: Index
     last_term: Term
@@ -59,15 +67,19 @@ class VoteRequest(Message):
 
 @dataclass(slots=True)
 class VoteResponse(Message):
-    """Leaves only once term and vote are durable."""
+    """The answer to a VoteRequest. It is sent only after the term and vote are durable."""
 
     granted: bool
 
 
 @dataclass(slots=True, init=False)
 class AppendEntries(Message):
-    """Entries after (``prev_index``, ``prev_term``); None asks whether that position is reached.
-    ``commit`` is the leader's commit index: it counts only up to what this message verifies."""
+    """The entries that follow (``prev_index``, ``prev_term``) in the leader's log (Raft §5.3).
+
+    With ``entries`` None, the message only probes whether the follower has that preceding entry.
+    ``commit`` is the leader's commit index, which the follower adopts only as far as this message
+    shows the two logs to match.
+    """
 
     prev_index: Index
     prev_term: Term
@@ -94,7 +106,10 @@ class AppendEntries(Message):
 
 @dataclass(slots=True, init=False)
 class AppendAccepted(Message):
-    """The sender's log is durable and equal to the leader's up to ``match``."""
+    """The sender's log is durable and equal to the leader's up to ``match``.
+
+    The leader sends this message too, so that a follower can commit by counting.
+    """
 
     match: Index
 
@@ -112,8 +127,11 @@ class AppendAccepted(Message):
 
 @dataclass(slots=True)
 class AppendRejected(Message):
-    """There is no (``prev_index``, prev term) here. The logs can only agree at or below
-    ``hint_index``, whose term here is ``hint_term`` (Raft §5.3, fast back-off)."""
+    """The follower's log does not contain the entry that the leader expected at ``prev_index``.
+
+    The logs can match only at or below ``hint_index``, where the follower's entry has
+    ``hint_term``. The hint lets the leader skip many conflicting entries at once (Raft §5.3).
+    """
 
     prev_index: Index
     hint_index: Index
@@ -122,8 +140,11 @@ class AppendRejected(Message):
 
 @dataclass(slots=True, init=False)
 class Heartbeat(Message):
-    """I still lead, and (``commit``, ``commit_term``) is committed: of use to whoever holds it.
-    ``read_round`` is fresh in every round; 0 wants no answer (a mere commit advance)."""
+    """Asserts leadership and announces that the entry (``commit``, ``commit_term``) is committed.
+
+    ``read_round`` is the number of the heartbeat round. If it is 0, the message only announces the
+    commit index and gets no response.
+    """
 
     commit: Index
     commit_term: Term
@@ -147,7 +168,7 @@ class Heartbeat(Message):
 
 @dataclass(slots=True, init=False)
 class HeartbeatResponse(Message):
-    """You led when round ``read_round`` reached me."""
+    """Confirms that the sender was in ``term`` when heartbeat round ``read_round`` reached it."""
 
     read_round: int
 
@@ -165,8 +186,11 @@ class HeartbeatResponse(Message):
 
 @dataclass(slots=True)
 class InstallSnapshot(Message):
-    """``size`` bytes of the snapshot file from ``offset``. The core leaves ``data`` None and the
-    driver fills it in. ``size`` 0 asks how much the receiver already has of this file."""
+    """A chunk of a snapshot file: ``size`` bytes, starting at ``offset``.
+
+    Raft leaves ``data`` None, and the driver supplies it. A ``size`` of 0 asks how much of the file
+    the follower already has.
+    """
 
     meta: SnapshotMeta
     offset: int
@@ -175,14 +199,16 @@ class InstallSnapshot(Message):
 
     @property
     def done(self) -> bool:
-        """This piece is the last."""
+        """Whether this chunk reaches the end of the file."""
         return self.offset + self.size == self.meta.length
 
 
 @dataclass(slots=True)
 class SnapshotProgress(Message):
-    """The sender holds the file with that checksum up to ``next_offset``; ``failed``: it could
-    not be stored or did not verify, start over."""
+    """The follower has the first ``next_offset`` bytes of the snapshot file with ``checksum``.
+
+    ``failed`` means that the file could not be stored or verified, and the transfer must restart.
+    """
 
     checksum: bytes
     next_offset: int
@@ -191,19 +217,19 @@ class SnapshotProgress(Message):
 
 @dataclass(slots=True)
 class TimeoutNow(Message):
-    """Campaign at once: leadership transfer (dissertation §3.10)."""
+    """Tells a follower to campaign immediately, to transfer leadership (dissertation §3.10)."""
 
 
 @dataclass(slots=True)
 class ReadRequest(Message):
-    """A follower asks for a read index on behalf of a batch it calls ``context``."""
+    """A follower's request for a read index. ``context`` identifies its batch of reads."""
 
     context: int
 
 
 @dataclass(slots=True)
 class ReadResponse(Message):
-    """The batch may be served at ``index``; not ``accepted``: ask somebody else."""
+    """The read index for the batch ``context``. Only a leader sets ``accepted``."""
 
     context: int
     index: Index
@@ -226,4 +252,4 @@ MESSAGE_TYPES: dict[int, type[Message]] = {
     13: ReadRequest,
     14: ReadResponse,
 }
-"""Tags on the wire. Never reuse one."""
+"""The message classes by wire tag. Never reuse a tag."""

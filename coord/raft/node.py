@@ -1,4 +1,4 @@
-"""RaftNode: everything a driver may do with the core. The contract is in ``coord.raft``."""
+"""The interface between Raft and its driver. The package's docstring gives the contract."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ class ProgressStatistics:
     recently_active: bool
     is_learner: bool
     caught_up: bool
-    """A learner that may be promoted now."""
+    """Whether the member is close enough to the leader to be promoted, if it is a learner."""
     inflight: int
     snapshot_offset: int
 
 
 @dataclass(frozen=True, slots=True)
 class RaftStatistics:
-    """Everything about one node at one moment, for logs, metrics and status."""
+    """A copy of one server's Raft state, for logs, metrics and status."""
 
     id: NodeId
     role: str
@@ -76,15 +76,17 @@ class RaftStatistics:
 
 
 def bootstrap_entries(membership: Membership) -> tuple[HardState, LogSlice]:
-    """What the durable log of every initial member starts with: term 1, and the membership as the
-    entry (term 1, index 1), the same everywhere and therefore committed."""
+    """The hard state and first entry of every initial member's log.
+
+    The entry holds the membership, at index 1 and term 1. All initial members have the same entry,
+    so it is committed from the start.
+    """
     entries = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [membership.encode()])
     return HardState(Term(1), NO_NODE), entries
 
 
 class RaftNode:
-    """One member of the cluster, sans I/O. Not re-entrant: call it from one thread, and never
-    from within a call to it."""
+    """One Raft server, without I/O. It is neither thread-safe nor re-entrant."""
 
     def __init__(
         self,
@@ -101,23 +103,29 @@ class RaftNode:
     # Input ---------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One tick of the driver's clock (20 ms) passed."""
+        """Advance the timers by one tick (20 ms)."""
         step.tick(self._raft)
 
     def ticks_to_deadline(self) -> int:
-        """The first tick from now that may act. Earlier ones only count, so the driver may put them
-        off until the next input. Ask again after ``link_lost``, a read or a change of leader."""
+        """The number of ticks until the first one that may cause an action.
+
+        Earlier ticks only advance counters, so the driver may defer them until the next input. Ask
+        again after ``link_lost``, a read or a change of leader.
+        """
         return step.ticks_to_deadline(self._raft)
 
     def step(self, message: Message) -> None:
-        """A message from a peer arrived."""
+        """Handle a message from a peer."""
         assert message.to == self._raft.id, "a message for somebody else"
         assert message.frm != self._raft.id, "a message from ourselves"
         step.step(self._raft, message)
 
     def propose(self, payloads: list[bytes]) -> Index | None:
-        """Leader: append commands as one run and give the index of the first. None if this node
-        does not lead, is handing over, or has too much uncommitted. The list is kept as it is."""
+        """Append commands as one batch, and return the index of the first.
+
+        Returns None if this server is not the leader, is transferring leadership, or has too much
+        uncommitted data. Raft keeps ``payloads`` without copying it.
+        """
         return proposals.propose(self._raft, payloads)
 
     def propose_membership(self, membership_wanted: Membership) -> MembershipChange:
@@ -136,28 +144,36 @@ class RaftNode:
         return membership.propose(self._raft, membership_wanted)
 
     def read_index(self, read_id: int) -> bool:
-        """Ask for a linearizable read: ``read_id`` comes back in ``Ready.read_states`` or
-        ``Ready.reads_dropped``. False, and nothing else happens, if no leader is known."""
+        """Request a linearizable read. Returns False, with no effect, if no leader is known.
+
+        Otherwise ``read_id`` later appears in ``Ready.read_states`` or ``Ready.reads_dropped``.
+        """
         return read_index.register(self._raft, read_id)
 
     def transfer(self, target: NodeId) -> None:
-        """Leader: hand over to a voter. Raises RaftRefusal: not_leader, transferring,
-        not_another_voter."""
+        """Start transferring leadership to another voter.
+
+        Raises RaftRefusal: not_leader, transferring, not_another_voter.
+        """
         transfer.begin(self._raft, target)
 
     def link_lost(self, peer: NodeId) -> None:
-        """The link to a peer ended by EOF or reset: its process probably died."""
+        """Report that the link to a peer ended by EOF or reset, so its process probably died."""
         election.link_lost(self._raft, peer)
         replication.link_lost(self._raft, peer)
 
     def unreachable(self, peer: NodeId) -> None:
-        """Messages to a peer were dropped."""
+        """Report that messages to a peer were dropped."""
         replication.unreachable(self._raft, peer)
 
     def woke_after_stall(self) -> None:
-        """This process did not run for longer than an election timeout. Call before handing in
-        anything that queued up meanwhile: another leader may exist, and nothing that was
-        measured in ticks means anything."""
+        """Report that this process was paused for longer than an election timeout.
+
+        Call this before passing any input that queued up during the pause. No ticks were counted,
+        so old messages would look recent although another leader may have been elected. The server
+        becomes a follower without a leader, drops its pending reads, and ignores a queued
+        TimeoutNow.
+        """
         raft = self._raft
         raft.become_follower(raft.term, NO_NODE)
         raft.leader_heard = raft.now - raft.config.election_ticks_min
@@ -165,7 +181,7 @@ class RaftNode:
     # Output --------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """``ready`` would have something to say."""
+        """Whether ``ready`` has work for the driver."""
         raft = self._raft
         if (
             raft.messages
@@ -192,7 +208,7 @@ class RaftNode:
         )
 
     def ready(self) -> Ready:
-        """Everything there is to do since the last one, as one batch."""
+        """Collect the work that has accumulated since the previous Ready."""
         raft = self._raft
         log = raft.log
         if raft.is_leader and raft.must_replicate:
@@ -232,7 +248,11 @@ class RaftNode:
     # Reports -------------------------------------------------------------------------------
 
     def persisted(self, seq: int) -> None:
-        """Ready ``seq`` and every earlier one are durable."""
+        """Report that Ready ``seq`` and every earlier one are durable.
+
+        Only now does this server count its own vote and its own copy of the entries towards a
+        majority, and only now may it apply those entries.
+        """
         raft = self._raft
         waiting = raft.outstanding
         while waiting and waiting[0].seq <= seq:
@@ -250,60 +270,60 @@ class RaftNode:
                 follower.count_with_leader(raft)
 
     def mark_active(self, peer: NodeId, incarnation: Incarnation) -> None:
-        """A member sent something else than Raft's messages. Over a slow link its answers may wait
-        behind that for longer than a leader does without a majority."""
+        """Count a member's message outside the Raft protocol as contact for check-quorum.
+
+        On a slow link, heartbeat responses can queue behind such messages for so long that the
+        leader would otherwise step down.
+        """
         progress = self._raft.progress.get(peer)
         if progress is not None and progress.incarnation == incarnation:
             progress.last_heard = self._raft.now
 
     def applied(self, index: Index) -> None:
-        """The state machine has applied everything up to ``index``."""
+        """Report that the state machine has applied the entries up to ``index``."""
         self._raft.log.applied_to(index)
 
     def chunk_stored(self, checksum: bytes, next_offset: int) -> None:
-        """This node holds the snapshot file with that checksum up to ``next_offset``."""
+        """Report that the snapshot file with ``checksum`` is stored up to ``next_offset``."""
         snapshots.chunk_stored(self._raft, checksum, next_offset)
 
     def chunk_dropped(self, checksum: bytes) -> None:
-        """The piece could not be stored just now: the file stays as far as it is there, and the
-        leader asks again."""
+        """Report that a chunk cannot be stored now. The driver keeps the partial file."""
         snapshots.chunk_dropped(self._raft, checksum)
 
     def chunk_failed(self, checksum: bytes) -> None:
-        """The snapshot could not be stored or did not verify; what there was is dropped."""
+        """Report that the snapshot could not be stored or verified, and has been deleted."""
         snapshots.chunk_failed(self._raft, checksum)
 
     def snapshot_installed(self, meta: SnapshotMeta) -> None:
-        """The state machine now holds the snapshot, and the durable log starts after it."""
+        """Report that the state machine holds the snapshot, and the durable log starts after it."""
         snapshots.installed(self._raft, meta)
 
     def snapshot_unavailable(self, to: NodeId) -> None:
-        """The data of an InstallSnapshot could not be read."""
+        """Report that the data for an InstallSnapshot could not be read."""
         snapshots.unavailable(self._raft, to)
 
     def snapshot_available(self) -> None:
-        """``storage.snapshot()`` has a new answer."""
+        """Report that ``storage.snapshot()`` returns a new snapshot."""
         snapshots.available(self._raft)
 
     def compacted(self, first: Index) -> None:
-        """The durable log starts at ``first`` from now on: nothing before it is read again."""
+        """Announce a compaction. Raft will read no entry before ``first`` from now on."""
         self._raft.log.compact(first)
 
-    # Questions -----------------------------------------------------------------------------
+    # Queries -------------------------------------------------------------------------------
 
     @property
     def role(self) -> Role:
-        """Follower, pre-candidate, candidate or leader."""
         return self._raft.role
 
     @property
     def is_leader(self) -> bool:
-        """This node leads its term, as far as it knows."""
+        """Whether this server leads its term. A later term may already have another leader."""
         return self._raft.is_leader
 
     @property
     def term(self) -> Term:
-        """The current term."""
         return self._raft.term
 
     @property
@@ -313,8 +333,11 @@ class RaftNode:
 
     @property
     def live_leader(self) -> NodeId:
-        """``leader``, for health reports. A voter forgets a silent leader when it campaigns. A
-        learner never campaigns, so its ``leader`` may be long gone."""
+        """The leader for health reports, or NO_NODE if a learner has not heard from it recently.
+
+        A voter forgets a silent leader when it campaigns. A learner never campaigns, so its
+        ``leader`` may have failed long ago.
+        """
         raft = self._raft
         is_silent = raft.now - raft.leader_heard > raft.config.election_ticks_max
         return NO_NODE if is_silent and not (raft.is_leader or raft.is_voter) else raft.leader
@@ -346,7 +369,7 @@ class RaftNode:
 
     @property
     def is_settled(self) -> bool:
-        """A committed configuration lists this node: no change of leaders makes it unknown."""
+        """Whether a committed configuration lists this server, so that its join is permanent."""
         raft = self._raft
         return any(
             electorate.index <= raft.log.commit and electorate.lists(raft.id, raft.incarnation)
@@ -355,23 +378,25 @@ class RaftNode:
 
     @property
     def first_term_committed(self) -> bool:
-        """This node leads and has committed an entry of its own term."""
+        """Whether this server is the leader and has committed an entry of its own term."""
         return self._raft.has_committed_in_term
 
     @property
     def awaiting(self) -> set[NodeId]:
-        """Nodes on which somebody waits for a commit: a leader tells them of it before they have
-        acknowledged the entries. The driver adds and removes them."""
+        """The followers whose clients wait for a commit. The driver adds and removes them.
+
+        The leader announces commits to them without waiting for their acknowledgements.
+        """
         return self._raft.awaiting
 
     @property
     def transferee(self) -> NodeId:
-        """Whom this leader is handing over to, else NO_NODE."""
+        """The target of the leadership transfer in progress, or NO_NODE."""
         return self._raft.transferee
 
     @property
     def disk_is_stuck(self) -> bool:
-        """A write has been under way for longer than a leader may be stuck."""
+        """Whether a log write has been outstanding for ``stuck_commit_ticks`` or longer."""
         return self._raft.disk_is_stuck
 
     def is_confirmed_by(self, peer: NodeId, incarnation: Incarnation, term: Term) -> bool:
@@ -384,7 +409,6 @@ class RaftNode:
         return _progress_statistics(self._raft)
 
     def statistics(self) -> RaftStatistics:
-        """An immutable picture of everything."""
         raft = self._raft
         log, reads = raft.log, raft.reads
         return RaftStatistics(

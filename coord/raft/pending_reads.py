@@ -25,7 +25,7 @@ class Round:
 
 
 class Forwarded:
-    """A follower's batch that the leader has been asked about."""
+    """A follower's batch of reads that is waiting for a read index from the leader."""
 
     __slots__ = ("read_ids", "since")
 
@@ -36,8 +36,11 @@ class Forwarded:
 
 
 class Reads:
-    """Reads on their way. Invariant: every read id given is in exactly one place until it leaves
-    through ``states`` or ``dropped``."""
+    """The pending reads of one server.
+
+    Invariant: each read id is in exactly one of ``local``, ``rounds`` and ``forwarded``, until it
+    moves to ``states`` or ``dropped`` for the next Ready.
+    """
 
     def __init__(self, jitter: Callable[[int], int]) -> None:
         self.local: list[int] = []
@@ -47,8 +50,8 @@ class Reads:
         self.rounds: deque[Round] = deque()
         """Leader: rounds not confirmed, oldest first."""
         self.round = 0
-        """Number of the newest round. Never reused while this process lives; answers carry the
-        term, and no process leads twice in one term."""
+        """The number of the newest heartbeat round. It restarts with the process, which is safe
+        because answers carry their term and a server never leads the same term twice."""
         self.forwarded: dict[int, Forwarded] = {}
         """Follower: batches by context."""
         self.context = jitter(_CONTEXT_SPACE)
@@ -56,7 +59,7 @@ class Reads:
         self.dropped: list[int] = []
 
     def drop_all(self) -> None:
-        """The leader changed: nothing asked before can be answered."""
+        """Drop every unconfirmed read, after a change of role or term."""
         self.dropped += self.local
         for waiting in self.rounds:
             self.dropped += waiting.local
@@ -69,5 +72,5 @@ class Reads:
 
     @property
     def has_waiting(self) -> bool:
-        """Something waits for a round."""
+        """Whether any read has yet to be put in a round or forwarded."""
         return bool(self.local or self.remote)

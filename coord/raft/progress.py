@@ -1,4 +1,4 @@
-"""One follower as the leader sees it: how far it matches, and what is in flight to it."""
+"""The leader's record of each follower's log position and of the messages in flight to it."""
 
 from __future__ import annotations
 
@@ -13,8 +13,12 @@ if TYPE_CHECKING:
 
 
 class ProgressState(Enum):
-    """PROBE: position unknown, one message at a time. REPLICATE: pipelined, optimistic.
-    SNAPSHOT: a file is on its way and no entries are."""
+    """How the leader replicates to a follower.
+
+    - PROBE: the follower's position is unknown, so the leader sends one message at a time.
+    - REPLICATE: the leader pipelines entries without waiting for acknowledgements.
+    - SNAPSHOT: the leader is sending a snapshot, and sends no entries.
+    """
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -22,7 +26,10 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """Invariant: ``match < next``; in REPLICATE everything in between is in flight or lost."""
+    """The replication state of one follower.
+
+    Invariant: ``match < next``. In REPLICATE, the entries between them are in flight or lost.
+    """
 
     __slots__ = (
         "commit_sent",
@@ -47,53 +54,54 @@ class Progress:
     def __init__(self, node: NodeId, incarnation: Incarnation, following: Index, now: int) -> None:
         self.id = node
         self.incarnation = incarnation
-        """Answers of any other incarnation of this id are ignored."""
+        """Answers from any other incarnation of this id are ignored."""
         self.match = Index(0)
-        """Known durable there and equal to ours up to here. Never decreases within a term."""
+        """The follower's log is known to be durable and equal to the leader's up to this index.
+        Invariant: never decreases within a term."""
         self.next: Index = following
         """First index of the next AppendEntries."""
         self.state = ProgressState.PROBE
         self.paused = False
-        """PROBE only: one message is out, wait for an answer or a heartbeat response."""
+        """PROBE only: send no entries until an answer or a heartbeat response arrives."""
         self.inflight: deque[tuple[Index, int]] = deque()
         """REPLICATE only: (last index, bytes) of each AppendEntries not yet acknowledged."""
         self.inflight_bytes = 0
         self.commit_sent = Index(0)
-        """As far as the follower can know of commits, if nothing was lost: it was told the commit
-        index, or what it needs to count for itself."""
+        """The commit index that the follower can reach from the messages sent so far, either
+        because they carry it or because they let the follower commit by counting."""
         self.last_heard = now
-        """Tick at which it last spoke; its creation counts, as a grace."""
+        """The tick of the follower's last message. A new Progress starts out as active."""
         self.read_round = 0
-        """Newest heartbeat round it has answered in this term and since its link last ended."""
+        """The newest heartbeat round answered in this term. Reset when the link closes."""
         self.snapshot: SnapshotMeta | None = None
-        """SNAPSHOT only: the file being sent, ..."""
+        """The snapshot being sent. This field and the following ones apply only in SNAPSHOT."""
         self.snapshot_offset = 0
-        """... how much of it has arrived, ..."""
+        """The number of bytes that the follower has confirmed."""
         self.snapshot_is_sending = False
-        """... whether the last message had a piece of it and was no mere question, ..."""
+        """Whether the last message carried data, as opposed to asking for the offset."""
         self.snapshot_whole = False
-        """... whether the follower was told that there is no more, ..."""
+        """Whether the last message reached the end of the file."""
         self.snapshot_refused = False
-        """... whether it could not use what it got, ..."""
+        """Whether the follower has reported that it cannot use the file."""
         self.snapshot_silence = 0
-        """... and ticks since it was last heard about."""
+        """Ticks since the last message was sent, or since the refusal."""
 
     def become_probe(self) -> None:
-        """Find the position again, from what is certain."""
+        """Search for the follower's position again, starting after ``match``."""
         self.state = ProgressState.PROBE
         self.next = Index(self.match + 1)
         self.paused = False
         self._drop_inflight()
 
     def become_replicate(self) -> None:
-        """The position is known: stream."""
+        """Start pipelining, now that the follower's position is known."""
         self.state = ProgressState.REPLICATE
         self.next = Index(self.match + 1)
         self.paused = False
         self._drop_inflight()
 
     def become_snapshot(self, meta: SnapshotMeta) -> None:
-        """The entries it needs are gone: send the state instead."""
+        """Start a snapshot transfer, because the entries that the follower needs are compacted."""
         self.state = ProgressState.SNAPSHOT
         self.paused = False
         self._drop_inflight()
@@ -110,7 +118,7 @@ class Progress:
         self.snapshot = None
 
     def sent(self, last: Index, size: int) -> None:
-        """An AppendEntries up to ``last`` has been emitted."""
+        """Record an AppendEntries that ends at index ``last``."""
         if self.state is ProgressState.PROBE:
             self.paused = True
             return
@@ -119,7 +127,7 @@ class Progress:
         self.inflight_bytes += size
 
     def acknowledged(self, match: Index) -> bool:
-        """It reached ``match``: make room in the window; True if that is news."""
+        """Release the in-flight messages up to ``match``. Returns whether ``match`` advanced."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= match:
             self.inflight_bytes -= inflight.popleft()[1]
@@ -131,7 +139,7 @@ class Progress:
         return True
 
     def has_room(self, max_count: int, max_bytes: int) -> bool:
-        """Another AppendEntries may be sent."""
+        """Whether another AppendEntries may be sent."""
         if self.state is ProgressState.REPLICATE:
             return len(self.inflight) < max_count and self.inflight_bytes < max_bytes
         return self.state is ProgressState.PROBE and not self.paused

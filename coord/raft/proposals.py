@@ -1,4 +1,4 @@
-"""Leader: what enters the log, and how much of it may be uncommitted."""
+"""Appends entries to the leader's log, and limits the size of the uncommitted ones."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ if TYPE_CHECKING:
 
 
 def propose(raft: Raft, payloads: list[bytes]) -> Index | None:
-    """Append a run of commands; the index of the first, or None if that cannot be done now.
+    """Append a batch of commands and return the index of the first, or None if refused.
 
-    Refused while handing over leadership (dissertation §3.10) and while too much is uncommitted.
+    Only the leader accepts proposals. It refuses them during a leadership transfer (dissertation
+    §3.10) and while too much is uncommitted.
     """
     assert payloads, "an empty proposal"
     if not raft.is_leader or raft.transferee:
@@ -25,12 +26,16 @@ def propose(raft: Raft, payloads: list[bytes]) -> Index | None:
 
 
 def append_opening(raft: Raft) -> None:
-    """The empty entry that lets a new leader learn what is committed (§8)."""
+    """Append the no-op that begins a leader's term (Raft §8).
+
+    Entries of earlier terms commit only together with one of the current term. The no-op commits
+    them, and brings the commit index up to date, without waiting for a client's write.
+    """
     _append(raft, EntryKind.NOOP, [b""])
 
 
 def append_configuration(raft: Raft, membership: Membership) -> Index:
-    """A configuration, in force from here on."""
+    """Append a configuration, which takes effect immediately, and return its index."""
     return _append(raft, EntryKind.CONFIG, [membership.encode()])
 
 
@@ -46,7 +51,7 @@ def _append(raft: Raft, kind: EntryKind, payloads: list[bytes]) -> Index:
 
 
 def release(raft: Raft) -> None:
-    """The commit index moved: proposals up to it no longer count against the bound."""
+    """Stop counting newly committed proposals towards ``max_uncommitted_bytes``."""
     queue = raft.uncommitted
     commit = raft.log.commit
     while queue and queue[0][0] <= commit:

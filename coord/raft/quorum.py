@@ -1,4 +1,4 @@
-"""Majority and joint arithmetic over plain numbers; nothing here knows what they mean."""
+"""Majority arithmetic for simple and joint configurations."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 class Verdict(Enum):
-    """State of a vote."""
+    """The outcome of an election so far."""
 
     PENDING = "pending"
     WON = "won"
@@ -18,14 +18,13 @@ class Verdict(Enum):
 
 
 def majority(count: int) -> int:
-    """How many of ``count`` make a majority."""
     return count // 2 + 1
 
 
 def agreed(values: list[int]) -> int:
-    """The highest number that a majority of ``values`` reaches; 0 for no values.
+    """The highest number that a majority of ``values`` reaches, or 0 if there are none.
 
-    Sorts in place: callers pass a list made for the call.
+    Sorts ``values`` in place.
     """
     if not values:
         return 0
@@ -35,7 +34,7 @@ def agreed(values: list[int]) -> int:
 
 
 def verdict(voters: Collection[T], votes: Mapping[T, bool]) -> Verdict:
-    """Outcome among ``voters``; votes of others do not count, whoever cast them."""
+    """The outcome among ``voters``. Votes from other servers are ignored."""
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)
     needed = majority(len(voters))
@@ -49,7 +48,7 @@ def verdict(voters: Collection[T], votes: Mapping[T, bool]) -> Verdict:
 def joint_verdict(
     incoming: Collection[T], outgoing: Collection[T], votes: Mapping[T, bool]
 ) -> Verdict:
-    """While joint, both configurations must agree (Raft §6); ``outgoing`` empty: only one."""
+    """The outcome when the incoming and any outgoing voters must both agree (Raft §6)."""
     first = verdict(incoming, votes)
     if not outgoing:
         return first

@@ -1,15 +1,19 @@
-"""Linearizable reads without the log (dissertation §6.4), batched, without leases.
+"""Linearizable reads that use neither log entries nor leases (dissertation §6.4).
 
-A leader notes the commit index, its own or what followers may have counted, then opens a round:
-heartbeats with a fresh number to all voters. A majority of answers to this round *or a later one*
-proves that nobody had replaced the leader when the round began, which was after its reads arrived;
-so the index noted is current for them. Lost rounds are retried under a new number by the ordinary
-heartbeats. A follower sends its batch to the leader under a context number of its own, also fresh
-at every retry; contexts start at a random number so that an answer to a former life of this process
-is never taken for one to this.
+A read must see every write that completed before the read began. The leader's commit index covers
+those writes only if the leader has committed an entry of its own term and has not been replaced
+without knowing it. The leader therefore waits for that first commit, records a read index, and
+starts a round of heartbeats with a new number. Answers from a majority to this round or a later one
+prove that no other leader had been elected when the round began, which was after its reads arrived.
+The reads are served once the read index is applied. The periodic heartbeats start later rounds, so
+they act as retries.
 
-A follower's request also shows that it was in the leader's term after its reads arrived. If the two
-servers are a majority, that is all that a round would prove, so the leader answers at once.
+A follower asks the leader for a read index, under a new context number for each batch and retry.
+The numbers start at a random value, so that a restarted server does not accept an old read index
+that was meant for its previous process.
+
+A follower's request also shows that the follower was in the leader's term after its reads arrived.
+If the two servers are a majority, a round would prove nothing more, so the leader answers at once.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def register(raft: Raft, read_id: int) -> bool:
-    """A read arrived here. False if no leader is known to ask."""
+    """Queue a local read for the next Ready. Returns False if no leader is known."""
     if raft.leader == NO_NODE:
         return False
     raft.reads.local.append(read_id)
@@ -35,7 +39,7 @@ def register(raft: Raft, read_id: int) -> bool:
 
 
 def can_progress(raft: Raft) -> bool:
-    """The next Ready would start a round or forward a batch."""
+    """Whether the next Ready would start a round or forward a batch."""
     reads = raft.reads
     if not reads.has_waiting:
         return False
@@ -45,7 +49,7 @@ def can_progress(raft: Raft) -> bool:
 
 
 def flush(raft: Raft) -> None:
-    """Once per Ready: one round, or one request to the leader, for everything that arrived."""
+    """Start one round, or send the leader one request, for all new reads. Called once per Ready."""
     reads = raft.reads
     if raft.is_leader:
         if reads.has_waiting and raft.has_committed_in_term:
@@ -69,11 +73,16 @@ def _open_round(raft: Raft) -> None:
 
 
 def _read_index(raft: Raft) -> Index:
+    """The highest index that any server may have committed in this term.
+
+    A follower that commits by counting can answer a client before the leader's commit index
+    advances. A later read must see that write, so the commit index alone is not enough.
+    """
     return max(raft.log.commit, raft.reported_durable)
 
 
 def confirm(raft: Raft) -> None:
-    """Release every round that a majority of voters has answered; learners do not count."""
+    """Release the reads of every round that a majority of the voters has answered."""
     reads = raft.reads
     if not reads.rounds:
         return
@@ -92,7 +101,7 @@ def _answer(raft: Raft, to: NodeId, context: int, index: Index, *, accepted: boo
 
 
 def on_heartbeat_round(raft: Raft, message: HeartbeatResponse) -> None:
-    """Leader: a member answered a round."""
+    """Record the round that a member has answered. An answer never confirms a later round."""
     progress = raft.progress[message.frm]
     if message.read_round > progress.read_round:
         progress.read_round = message.read_round
@@ -100,7 +109,7 @@ def on_heartbeat_round(raft: Raft, message: HeartbeatResponse) -> None:
 
 
 def is_confirmed_by(raft: Raft, peer: NodeId, incarnation: Incarnation) -> bool:
-    """Whether a message of this term from ``peer`` proves as much to a leader as a round."""
+    """Whether a message of this term from ``peer`` confirms leadership without a round."""
     return (
         raft.has_committed_in_term
         and raft.electorate.lists(peer, incarnation)
@@ -109,7 +118,7 @@ def is_confirmed_by(raft: Raft, peer: NodeId, incarnation: Incarnation) -> bool:
 
 
 def on_read_request(raft: Raft, message: ReadRequest) -> None:
-    """A follower asks. Refused by all but the leader."""
+    """Answer a follower's request or queue it for the next round. A non-leader refuses it."""
     sender = message.frm
     if not raft.is_leader:
         _answer(raft, sender, message.context, Index(0), accepted=False)
@@ -120,7 +129,7 @@ def on_read_request(raft: Raft, message: ReadRequest) -> None:
 
 
 def on_read_response(raft: Raft, message: ReadResponse) -> None:
-    """The leader answered one of our batches; an unknown context was retried or given up."""
+    """Confirm or drop a forwarded batch. An unknown context was already retried or dropped."""
     batch = raft.reads.forwarded.pop(message.context, None)
     if batch is None:
         return
@@ -138,7 +147,10 @@ def _forward(raft: Raft, read_ids: list[int], since: int) -> None:
 
 
 def retry_forwarded(raft: Raft) -> None:
-    """Follower, every heartbeat interval: ask again under a fresh context, give up in the end."""
+    """Resend unanswered batches under a new context. Called every heartbeat interval.
+
+    A batch is dropped once it has waited for the longest election timeout.
+    """
     reads = raft.reads
     overdue = [
         (context, batch)

@@ -1,4 +1,4 @@
-"""One output batch of the core. See the driver's contract in ``coord.raft``."""
+"""The output of Raft. The package's docstring gives the driver's full contract."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from coord.raft.types import HardState, LogSlice, Membership, NodeId, ReadState,
 
 @dataclass(slots=True, init=False)
 class Ready:
-    """What the driver must do, in this order of rights:
+    """One batch of work for the driver.
 
-    - send ``messages`` at any time;
-    - write ``hard_state``, ``entries`` (first cutting the log from ``entries[0].first`` on) and
-      ``appended_membership`` in one durable transaction, then call ``persisted(seq)``;
-    - send ``messages_after`` only after this Ready *and every earlier one* are durable (votes,
-      acknowledgements), even if this one has nothing to write itself: see ``must_wait``;
-    - apply ``committed`` once durable here (applied ≤ durable), then call ``applied(index)``;
-    - answer ``read_states`` once applied ≥ their index; fail reads in ``reads_dropped``;
-    - ``snapshot_chunk``: store it, then call ``chunk_stored``, or ``chunk_dropped`` or
-      ``chunk_failed`` if that is not possible now, or at all;
-    - ``refused_snapshot``: a follower could not use this file; see whether it is still sound.
+    - Send ``messages`` at any time.
+    - Write ``hard_state``, ``entries`` and ``appended_membership`` in one durable transaction,
+      which first truncates the log from ``entries[0].first``. Then call ``persisted(seq)``.
+    - Send ``messages_after`` (votes, acknowledgements) only when this Ready and every earlier one
+      are durable. This holds even if this Ready has nothing to write.
+    - Apply ``committed``, which is already durable on this server, and call ``applied(index)``.
+    - Serve each of ``read_states`` once its index is applied. Fail or retry ``reads_dropped``.
+    - Store ``snapshot_chunk`` and call ``chunk_stored``. Call ``chunk_dropped`` after a temporary
+      failure, and ``chunk_failed`` if the file is unusable.
+    - Verify the file of ``refused_snapshot``, which a follower could not use.
 
-    Several may be outstanding: the driver need not wait for one to be persisted before the next.
+    The driver may take the next Ready before this one is durable.
     """
 
     seq: int
     entries: list[LogSlice]
     hard_state: HardState | None
     appended_membership: Membership | None
-    """Newest appended configuration if it changed (rolled back by truncation)."""
+    """The configuration in force, if an append or a truncation has changed it."""
     messages: list[Message]
     messages_after: list[Message]
     committed: list[LogSlice]
@@ -41,14 +41,15 @@ class Ready:
     leadership: tuple[Term, NodeId] | None
     """The term and its leader, if either has changed since the previous Ready."""
     needs_sync: bool
-    """Something must become durable."""
+    """Whether this Ready has something to write."""
     must_wait: bool
-    """It takes its turn behind earlier Readys, and ``persisted(seq)`` must follow."""
+    """Whether this Ready has something to write or ``messages_after``. If so, it queues behind
+    earlier Readys, and the driver must call ``persisted(seq)``."""
 
     def __init__(
         self, seq: int, entries: list[LogSlice], messages: list[Message], after: list[Message]
     ) -> None:
-        """``after``: see ``messages_after``. What is rarer is filled in."""
+        """``after`` becomes ``messages_after``. The caller sets the less common fields."""
         self.seq = seq
         self.entries = entries
         self.hard_state = None
@@ -67,7 +68,7 @@ class Ready:
 
 @dataclass(slots=True)
 class SnapshotChunk:
-    """A piece of a snapshot that arrived: ``data`` at ``offset`` of the file ``meta`` names."""
+    """A received part of the snapshot file that ``meta`` describes. ``done`` marks the last."""
 
     meta: SnapshotMeta
     offset: int

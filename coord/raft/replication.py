@@ -1,4 +1,4 @@
-"""Leader: send entries, digest answers, advance the commit index (Raft §5.3, §5.4.2)."""
+"""The leader's side of log replication and commitment (Raft §5.3, §5.4.2)."""
 
 from __future__ import annotations
 
@@ -20,11 +20,15 @@ if TYPE_CHECKING:
     from coord.raft.types import NodeId
 
 _DURABLE_READS_MAX = 2
-"""Runs read back from storage for one follower at a time: the loop must not stall on them."""
+"""The most batches read from storage for a follower at a time. The reads block the event loop."""
 
 
 def progress_of(raft: Raft, message: Message) -> Progress | None:
-    """The sender's progress, if we lead and it is the listed incarnation; it is alive then."""
+    """Mark the sender as active and return its Progress.
+
+    Returns None if this server is not the leader, or the sender is not a member with that
+    incarnation. A wiped server's answers thus never count for its predecessor.
+    """
     progress = raft.progress.get(message.frm)
     if progress is None or progress.incarnation != message.incarnation:
         return None
@@ -33,7 +37,7 @@ def progress_of(raft: Raft, message: Message) -> Progress | None:
 
 
 def flush(raft: Raft) -> None:
-    """Once per Ready: to every follower what its window allows, or news of the commit index."""
+    """Send each follower new entries and the commit index, as needed. Called once per Ready."""
     raft.must_replicate = False
     for progress in raft.progress.values():
         if progress.next <= raft.log.last:
@@ -42,7 +46,7 @@ def flush(raft: Raft) -> None:
 
 
 def replicate(raft: Raft, progress: Progress) -> None:
-    """Send what one follower lacks, as far as its window reaches."""
+    """Send a follower the entries that it lacks, up to the in-flight limits, or a snapshot."""
     log = raft.log
     durable_reads = 0
     while _can_send(raft, progress):
@@ -64,7 +68,7 @@ def _can_send(raft: Raft, progress: Progress) -> bool:
 
 
 def _append_batch(raft: Raft, first: Index) -> AppendBatch:
-    """Entries from ``first``; followers abreast of each other share them."""
+    """The batch that starts at ``first``. Followers at the same position share it."""
     log, batch = raft.log, raft.append_batch
     if batch is not None and batch.first == first and batch.log_last == log.last:
         return batch
@@ -96,11 +100,11 @@ def _send_append(raft: Raft, progress: Progress, batch: AppendBatch) -> None:
 
 
 def _ask_position(raft: Raft, progress: Progress) -> None:
-    """An AppendEntries without entries: rejected if what was sent before it got lost."""
+    """Send an empty AppendEntries, which the follower rejects if earlier entries were lost."""
     previous = Index(progress.next - 1)
     term = raft.log.term(previous)
     if term is None:
-        # The log was cut beyond it: whether that arrived or not, what comes next is gone.
+        # The follower's next entry has been compacted, so it needs a snapshot in any case.
         snapshots.begin(raft, progress)
         return
     head = (progress.id, raft.id, raft.incarnation, raft.term)
@@ -108,7 +112,7 @@ def _ask_position(raft: Raft, progress: Progress) -> None:
 
 
 def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
-    """The follower is durable up to ``match``."""
+    """Record that the follower has the log on disk up to ``match``, and commit if possible."""
     progress = progress_of(raft, message)
     if progress is None:
         return
@@ -121,7 +125,8 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and snapshots.has_arrived(raft, progress):
-        progress.become_probe()  # it may need another one, if the log was cut meanwhile
+        # The follower needs another snapshot if the log was compacted in the meantime.
+        progress.become_probe()
     if advanced:
         if message.match > raft.log.commit:
             advance_commit(raft)
@@ -130,27 +135,28 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
 
 
 def _is_up_to_date(raft: Raft, progress: Progress) -> bool:
-    """Every entry and the commit index have been sent to the follower."""
+    """Whether every entry and the commit index have been sent to the follower."""
     log = raft.log
     is_streaming = progress.state is ProgressState.REPLICATE
     return is_streaming and progress.next > log.last and progress.commit_sent >= log.commit
 
 
 def on_append_rejected(raft: Raft, message: AppendRejected) -> None:
-    """The follower lacks the entry before: go back to where the logs can agree (§5.3).
+    """Move the follower's next index back to where the two logs may match (Raft §5.3).
 
-    The follower named the last index it holds whose term is not above the one asked for; skipping
-    back in our log past terms above *its* term finds the meeting point in few rounds.
+    The hint is the follower's last entry, at or before the rejected index, whose term does not
+    exceed the leader's term at that index. The leader in turn skips its own entries whose terms
+    exceed the hint's. Each round trip thus skips whole terms instead of a single entry.
     """
     progress = progress_of(raft, message)
     if progress is None or progress.state is ProgressState.SNAPSHOT:
         return
     if message.prev_index <= progress.match:
-        return  # delayed: it has acknowledged more since
+        return  # The rejection is stale, because the follower has acknowledged that entry.
     if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
     elif message.prev_index != progress.next - 1:
-        return  # answers an earlier probe
+        return  # The rejection answers an earlier probe.
     at = raft.log.find_at_most(message.hint_index, message.hint_term)
     progress.next = Index(max(min(message.prev_index, at + 1), progress.match + 1))
     progress.paused = False
@@ -158,7 +164,11 @@ def on_append_rejected(raft: Raft, message: AppendRejected) -> None:
 
 
 def on_heartbeat_response(raft: Raft, message: HeartbeatResponse) -> None:
-    """A sign of life, an answer to a read round, and the moment to notice lost messages."""
+    """Count the answer for pending reads and membership changes, and resume replication.
+
+    Entries have no retransmission timer. If the follower is behind and nothing more can be sent,
+    the leader probes its position here to detect lost messages.
+    """
     progress = progress_of(raft, message)
     if progress is None:
         return
@@ -173,9 +183,14 @@ def on_heartbeat_response(raft: Raft, message: HeartbeatResponse) -> None:
 
 
 def advance_commit(raft: Raft) -> None:
-    """Commit what a majority holds durably, ourselves counted once our own disk has it.
+    """Commit up to the highest entry of the current term that is durable on a majority.
 
-    Only entries of the current term are committed by counting; earlier ones follow (§5.4.2).
+    An entry of an earlier term is never committed by counting its replicas. Even when a majority
+    has it, a server whose last entry has a higher term can still win an election and overwrite it
+    (Raft §5.4.2, fig. 8). Such entries commit together with the first entry of the current term.
+
+    The leader sends entries while its own write is in progress, so it counts itself only up to its
+    durable index (dissertation §10.2.1). A leader that is not a voter is not counted at all.
     """
     log = raft.log
     durable = {node: progress.match for node, progress in raft.progress.items()}
@@ -191,14 +206,18 @@ def advance_commit(raft: Raft) -> None:
 
 
 def on_own_disk(raft: Raft) -> None:
-    """Our own disk has more. Followers whose clients wait may need no more than to know it."""
+    """Handle a finished write of the leader's log, which may allow a commit."""
     advance_commit(raft)
     if raft.awaiting:
         raft.must_replicate = True
 
 
 def link_lost(raft: Raft, peer: NodeId) -> None:
-    """Its process probably died, perhaps with its disk: nobody relies on it until it answers."""
+    """Forget the peer's heartbeat answers, and treat the peer as unreachable.
+
+    Its process may have died and lost its disk, so an earlier answer must not confirm a membership
+    change.
+    """
     progress = raft.progress.get(peer)
     if progress is not None:
         progress.read_round = 0
@@ -206,8 +225,8 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
 
 
 def unreachable(raft: Raft, peer: NodeId) -> None:
-    """Messages to ``peer`` were dropped: its window is void."""
+    """Stop pipelining to a peer after messages to it were dropped."""
     progress = raft.progress.get(peer)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
-        progress.paused = True  # until a heartbeat comes back
+        progress.paused = True  # A heartbeat response resumes replication.

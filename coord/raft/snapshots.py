@@ -1,8 +1,8 @@
-"""Sending a snapshot to a follower the log no longer reaches, and receiving one (Raft §7).
+"""Snapshot transfer to a follower that needs entries which the leader has compacted (Raft §7).
 
-Stop and wait, chunk by chunk: the follower's answer names the offset it wants next, so that a
-transfer broken off, by either side and across restarts, resumes where it stopped as long as the
-file (its checksum) is the same. The first message of a transfer asks for that offset.
+The leader sends one chunk at a time, and each answer gives the offset that the follower needs next.
+A transfer begins with an empty chunk that asks for this offset. An interrupted transfer therefore
+resumes, even after either server restarts, as long as the file's checksum is the same.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
 
 def begin(raft: Raft, progress: Progress) -> None:
-    """Entries the follower needs are compacted away. Without a snapshot, wait for one."""
+    """Start sending the newest snapshot, or wait if no snapshot covers the compacted entries."""
     meta = raft.storage.snapshot()
     if meta is None or meta.index + 1 < raft.log.first:
         progress.become_probe()
-        progress.paused = True  # until a heartbeat comes back or a snapshot appears
+        progress.paused = True  # A heartbeat response or a new snapshot causes another attempt.
         return
     progress.become_snapshot(meta)
     raft.note(f"sends snapshot {meta.index} to {progress.id}")
@@ -59,16 +59,18 @@ def _send(raft: Raft, progress: Progress, size: int) -> None:
 
 
 def on_progress(raft: Raft, progress: Progress, message: SnapshotProgress) -> None:
-    """The follower names the next offset it wants. At the end, wait for the installation.
+    """Send the chunk that the follower asks for. After the last, wait for its acknowledgement.
 
-    A slow link has answers to questions asked meanwhile: the piece they want is on its way.
+    On a slow link, the leader may ask for the offset again while a chunk is still in transit. An
+    answer that requests the chunk in flight is ignored, so that the chunk is not sent twice.
     """
     meta = progress.snapshot
     if meta is None or meta.checksum != message.checksum or progress.snapshot_refused:
         return
     if message.failed:
-        # The file may have been damaged on the way, there, or here. Have it looked at; begin anew
-        # only after a pause, with whatever is the newest then.
+        # The file may be corrupt on either server, or have been damaged in transit. The driver
+        # verifies the leader's copy, and ``tick`` starts over with the newest snapshot after a
+        # pause.
         progress.snapshot_refused = True
         progress.snapshot_silence = 0
         raft.refused_snapshot = meta
@@ -84,13 +86,13 @@ def on_progress(raft: Raft, progress: Progress, message: SnapshotProgress) -> No
 
 
 def has_arrived(raft: Raft, progress: Progress) -> bool:
-    """The follower holds the snapshot's state, or has come by what our log continues."""
+    """Whether the follower has reached the snapshot's index, or can continue from the log."""
     assert progress.snapshot is not None
     return progress.match + 1 >= min(raft.log.first, progress.snapshot.index + 1)
 
 
 def tick(raft: Raft) -> None:
-    """Ask again where a chunk or its answer was lost; begin again where a file was refused."""
+    """Ask again for the offset in a stalled transfer, and restart a refused one after a pause."""
     for progress in raft.progress.values():
         if progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_silence += 1
@@ -102,7 +104,7 @@ def tick(raft: Raft) -> None:
 
 
 def unavailable(raft: Raft, peer: NodeId) -> None:
-    """The driver cannot read the file being sent: start over with whatever there is."""
+    """Abandon a transfer whose file the driver cannot read. A heartbeat response restarts it."""
     progress = raft.progress.get(peer)
     if progress is not None and progress.state is ProgressState.SNAPSHOT:
         progress.become_probe()
@@ -110,7 +112,7 @@ def unavailable(raft: Raft, peer: NodeId) -> None:
 
 
 def available(raft: Raft) -> None:
-    """A new snapshot exists: followers that waited for one need wait no longer."""
+    """Resume replication to the followers that were waiting for a snapshot to exist."""
     for progress in raft.progress.values():
         if progress.state is ProgressState.PROBE and progress.next < raft.log.first:
             progress.paused = False
@@ -121,7 +123,7 @@ def available(raft: Raft) -> None:
 
 
 def on_install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
-    """A piece arrived. One that is behind our log needs no installing."""
+    """Queue a chunk for the driver, unless the snapshot is not needed or one is being installed."""
     leader_is_alive(raft, message.frm)
     meta = message.meta
     if raft.installing is not None:
@@ -132,12 +134,17 @@ def on_install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
 
 
 def _is_superfluous(raft: Raft, meta: SnapshotMeta) -> bool:
-    """The log holds everything the snapshot stands for: say so, and forget the snapshot."""
+    """Whether this server already has the snapshot's last entry. If so, acknowledge it.
+
+    Installing the snapshot would then discard later entries that this server may have acknowledged,
+    or move the state machine backwards. In all other cases the log ends before that entry or
+    conflicts with it, and can safely be replaced (Raft §7).
+    """
     log = raft.log
     if meta.index > log.commit:
         if not log.matches(meta.index, meta.term):
             return False
-        log.commit_to(meta.index)  # a snapshot only ever holds what is committed
+        log.commit_to(meta.index)  # A snapshot contains only committed entries.
         raft.prune_configurations()
     require_remembered(raft, meta.index, meta.term)
     acknowledge(raft, raft.leader, log.commit)
@@ -145,8 +152,12 @@ def _is_superfluous(raft: Raft, meta: SnapshotMeta) -> bool:
 
 
 def take_chunk(raft: Raft) -> SnapshotChunk | None:
-    """Hand out the piece that waits, if any. From the last piece on no entry may be appended
-    until the driver is done with it, and before it none may have made it superfluous."""
+    """Take the queued chunk for the next Ready, if it is still needed.
+
+    Entries that arrived after the chunk may have made the snapshot superfluous, so the check is
+    repeated. The last chunk sets ``installing``, which freezes the log until the driver reports the
+    outcome. The installation would discard any entry that was acknowledged in the meantime.
+    """
     chunk, raft.chunk = raft.chunk, None
     if chunk is None or _is_superfluous(raft, chunk.meta):
         return None
@@ -156,22 +167,21 @@ def take_chunk(raft: Raft) -> SnapshotChunk | None:
 
 
 def chunk_stored(raft: Raft, checksum: bytes, next_offset: int) -> None:
-    """The driver holds the file up to ``next_offset``: ask the leader for more."""
+    """Tell the leader that the driver has stored the file up to ``next_offset``."""
     meta = raft.installing
     if meta is not None and meta.checksum == checksum and next_offset < meta.length:
-        raft.installing = None  # pieces are missing after all
+        raft.installing = None  # The last chunk did not complete the file.
     _report(raft, checksum, next_offset, failed=False)
 
 
 def chunk_dropped(raft: Raft, checksum: bytes) -> None:
-    """The driver could not take the piece just now. The leader, told nothing, offers it again; if
-    it was the last one, nothing is being installed until then."""
+    """Cancel the pending installation, if any. The leader gets no answer and retries later."""
     if raft.installing is not None and raft.installing.checksum == checksum:
         raft.installing = None
 
 
 def chunk_failed(raft: Raft, checksum: bytes) -> None:
-    """The driver could not store or verify the file and has dropped it."""
+    """Tell the leader that the file could not be stored or verified, and has been deleted."""
     chunk_dropped(raft, checksum)
     _report(raft, checksum, 0, failed=True)
 
@@ -187,18 +197,20 @@ def _report(raft: Raft, checksum: bytes, offset: int, *, failed: bool) -> None:
 
 
 def installed(raft: Raft, meta: SnapshotMeta) -> None:
-    """The driver replaced the state: the log starts after ``meta`` now."""
+    """Reset the log and configuration to the snapshot that the driver has installed."""
     require(
         meta.index > raft.log.commit and not raft.is_leader,
         "snapshot-moves-forward",
         f"installed {meta.index} over {raft.log.commit} as {raft.role.value}",
     )
     raft.installing = None
+    # Earlier writes and the queued acknowledgement refer to the discarded log.
     for record in raft.outstanding:
         record.last = Index(0)
     raft.pending_ack = None
     raft.log.restore(meta.index, meta.term)
     raft.restore_configuration(meta.membership, meta.index)
+    # The installation has already stored the membership.
     raft.membership_changed = False
     raft.note(f"installed snapshot {meta.index}")
     if raft.leader not in (NO_NODE, raft.id):

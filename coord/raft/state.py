@@ -1,7 +1,8 @@
-"""Raft: the fields of one node with their invariants, and the four role changes.
+"""The state of one Raft server, with its invariants and role transitions.
 
-Handlers live beside it as free functions that take the Raft first; they alone act, this file only
-keeps state consistent. Everything durable is (term, vote, log); everything else is lost by a crash.
+The message handlers are functions in the neighbouring modules that take a ``Raft`` as their first
+argument. They make the protocol's decisions, and the methods here keep the fields consistent. Only
+the term, the vote and the log survive a crash.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from coord.raft.violation import require
 
 
 class Role(Enum):
-    """Where a node stands in its term."""
+    """A server's role in its current term (Raft §5.1, dissertation §9.6)."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -44,11 +45,12 @@ class Role(Enum):
 
 
 class Outstanding:
-    """A Ready handed to the driver and not yet reported durable.
+    """A Ready that the driver has received but has not yet reported as durable.
 
-    Invariant: ``last`` is lowered by every later truncation, so that a write that a later one
-    will partly undo never counts for more than what remains (the ABA problem of asynchronous
-    writers: the same (index, term) may come back, but only with a later write).
+    Invariant: every later truncation lowers ``last``, so a finished write counts only for the
+    entries that are still in the log. Comparing index and term on completion would not be enough. A
+    second write may remove an entry and a third restore it, and a crash between those two would
+    lose an entry that had been counted as durable.
     """
 
     __slots__ = ("hard_state", "last", "seq", "since")
@@ -56,19 +58,19 @@ class Outstanding:
     def __init__(self, seq: int, last: Index, hard_state: HardState | None, since: int) -> None:
         self.seq = seq
         self.last = last
-        """Last entry it makes durable; 0 for none."""
+        """The last index that this write makes durable, or 0 if it has no entries."""
         self.hard_state = hard_state
         self.since = since
-        """Tick at which it was handed out."""
+        """The tick at which the driver received the Ready."""
 
 
 @dataclass(slots=True)
 class AppendBatch:
-    """The entries an AppendEntries carried, kept to be shared by the next follower's."""
+    """The entries of the latest AppendEntries, cached for other followers at the same position."""
 
     first: Index
     log_last: Index
-    """End of the log when it was made up: later there might be more to send."""
+    """The last index of the log when the batch was built. The batch is stale once the log grows."""
     previous_term: Term
     entries: LogSlice
     bytes: int
@@ -90,12 +92,12 @@ class MembershipChange:
 
     @property
     def is_pending(self) -> bool:
-        """It has been neither appended nor refused."""
+        """Whether the change has been neither appended nor refused."""
         return self.index is None and self.refusal is None
 
 
 class Raft:
-    """State of one node. The comments on the fields give their invariants."""
+    """The state of one server. The fields' docstrings give their invariants."""
 
     def __init__(
         self,
@@ -117,28 +119,29 @@ class Raft:
         self.term: Term = hard_state.term
         """Invariant: never decreases."""
         self.vote: NodeId = hard_state.vote
-        """Invariant: set at most once per term, cleared only by a higher term."""
+        """Invariant: set at most once per term, and cleared only by a higher term. Clearing it
+        within a term would allow a second vote, and so two leaders (Raft §5.2)."""
         self.durable_term: Term = hard_state.term
-        """Messages of a term that is not durable wait (Raft fig. 2: persist before responding)."""
+        """The newest term on disk. ``send`` holds back the messages of later terms."""
         self.handed_state = hard_state
-        """Hard state the driver was last told to write."""
+        """The hard state that the driver was last told to write."""
         self.outstanding: deque[Outstanding] = deque()
 
         self.configurations: list[Electorate] = recover(self.log, storage)
-        """The newest committed configuration, as far as known, and all later ones: those that
-        truncation could bring back, oldest first."""
+        """The newest configuration known to be committed and all later ones, oldest first. A
+        truncation can put an earlier one of them back in force."""
         self.electorate: Electorate = self.configurations[-1]
-        """The newest appended one, in force. Invariant: ``configurations[-1]``."""
+        """The configuration in force. Invariant: ``configurations[-1]``."""
         self.membership_changed = False
 
         self.role, self.is_leader = Role.FOLLOWER, False  # Invariant: they change together.
         self.leader: NodeId = NO_NODE
-        """Leader of ``term`` as far as known. Invariant: at most one per term."""
+        """The leader of ``term``, or NO_NODE if unknown. Invariant: at most one per term."""
         self.votes: dict[NodeId, bool] = {}
-        """Answers to the election under way, by voter. Our own counts once durable."""
+        """The answers in the current election or pre-vote, by voter."""
         self.transfer_election = False
         self.pre_vote_asked_at = 0
-        """``now`` when the newest pre-vote began: it names the answers that count."""
+        """The tick at which the latest pre-vote began. Only answers that carry it count."""
 
         self.now = 0
         """Ticks since start."""
@@ -147,103 +150,120 @@ class Raft:
         self.election_timeout = 0
         self.heartbeat_elapsed = 0
         self.leader_link_lost = False
-        """The link to the leader broke: others may be helped to replace it."""
+        """Whether the link to the leader has closed, which ends this follower's stickiness."""
         self.failover_ticks = 0
-        """Campaign when this counts down to 0; not armed at 0."""
+        """The ticks until an early campaign after losing the link to the leader, or 0 for none."""
         self.failover_used: tuple[NodeId, Term] = (NO_NODE, Term(0))
-        """Leader and term whose link loss has been taken into account: once is enough."""
+        """The leader and term of the last early failover, which happens once for each pair."""
         self.leader_heard = 0
-        """``now`` when the leader of this term was heard last, or the term was entered."""
+        """The tick of the leader's last message, or at which this server entered the term."""
         self.ignore_timeout_now_until = 0
-        """Until ``now`` gets there, nobody's order makes this node campaign."""
+        """Before this tick, a TimeoutNow may belong to an abandoned transfer and is ignored."""
 
         self._init_leader_state()
         self._start_output()
         self.reads = Reads(jitter)
         self.chunk: SnapshotChunk | None = None
-        """A piece of snapshot to hand out. Invariant: None unless following."""
+        """A received snapshot chunk for the next Ready. Invariant: None except on a follower."""
         self.installing: SnapshotMeta | None = None
-        """All of it was handed out: the log stands still until the driver reports the end."""
+        """The snapshot whose last chunk the driver has received. Until the driver reports the
+        outcome, this server does not accept entries, commit or campaign."""
         self.refused_snapshot: SnapshotMeta | None = None
-        """A follower could not use it: for the driver to look at."""
+        """A snapshot that a follower could not use, to be reported in the next Ready."""
         self.reset_timer()
 
     def _init_leader_state(self) -> None:
         self.progress: dict[NodeId, Progress] = {}
-        """Leader only: every other member."""
+        """Leader only: the replication state of every other member."""
         self.term_start = Index(0)
         """Leader only: index of the first entry of its term."""
         self.transferee: NodeId = NO_NODE
-        """Leader only: whom it is handing over to; proposals are refused meanwhile."""
+        """Leader only: the target of a leadership transfer, during which proposals are refused."""
         self.transfer_elapsed = 0
         self.change: MembershipChange | None = None
         """Leader only: the membership change that waits for answers from its voters."""
         self.stuck_elapsed = 0
         self.stuck_mark = Index(0)
+        """Leader only: ``log.applicable`` when ``stuck_elapsed`` was last reset."""
         self.uncommitted: deque[tuple[Index, int]] = deque()
         """Leader only: (last index, bytes) of its proposals beyond the commit index."""
         self.uncommitted_bytes = 0
         self.append_batch: AppendBatch | None = None
-        """Leader only."""
         self.must_replicate = False
         """Leader only: there may be something to send at the next Ready."""
         self.awaiting: set[NodeId] = set()
-        """See ``RaftNode.awaiting``."""
+        """The followers whose clients wait for a commit. The driver maintains this set."""
         self.reported_durable = Index(0)
-        """Leader only: followers may have committed up to here by counting it, and answered their
-        clients. Its own commit index may come later; reads must not."""
+        """Leader only: the highest index that the leader has reported to a follower as durable.
+        That follower may commit up to here before the leader does, so the read index must cover it.
+        """
 
     def _start_output(self) -> None:
         self.messages: list[Message] = []
         self.messages_after: list[Message] = []
         self.pending_ack: AppendAccepted | None = None
-        """Newest acknowledgement to send once durable; it covers all before."""
+        """The acknowledgement for the next Ready. It is cumulative and replaces earlier ones."""
         self.handed_leader: NodeId = NO_NODE
         """The leader that the driver was last told of."""
         self.leader_match = Index(0)
-        """Follower only: the leader of the term has said that its disk has the log up to here."""
+        """Follower only: the index up to which the leader has reported its own log as durable."""
 
-    # Questions -----------------------------------------------------------------------------
+    # Queries -------------------------------------------------------------------------------
 
     @property
     def is_voter(self) -> bool:
-        """The configuration lists this very data directory as a voter."""
+        """Whether the configuration in force lists this id and incarnation as a voter."""
         return self.electorate.is_voter(self.id, self.incarnation)
 
     @property
     def is_electable(self) -> bool:
-        """A voter, or one until the newest configuration, without it, is known to be committed:
-        with that entry in its log it may be the only one that can still win (dissertation §4.2.2).
+        """Whether this server is a voter in any configuration that is or may again be in force.
+
+        A voter that is being removed must be able to campaign until it knows that its removal is
+        committed. It may be the only server that has the new configuration's entry. It then refuses
+        to vote for the shorter logs of the others, and they may need its vote under the old
+        configuration, so no other server could be elected (dissertation §4.2.2).
         """
         return any(known.is_voter(self.id, self.incarnation) for known in self.configurations)
 
     @property
     def may_vote(self) -> bool:
-        """False if the configuration lists another incarnation: a wiped disk must not vote for
-        its past. A node that is not listed at all may be a member by entries it lacks yet."""
+        """False if the configuration lists this server's id with another incarnation.
+
+        A wiped server has forgotten its predecessor's vote and entries. Voting in its name could
+        elect a second leader in a term, or a leader that lacks committed entries. A server that is
+        not listed at all does vote, because the entry that adds it may not have reached it yet.
+        """
         listed = self.electorate.members.get(self.id)
         return listed is None or listed == self.incarnation
 
     @property
     def has_committed_in_term(self) -> bool:
-        """Leader: its commit index is up to date, since an entry of its term is below it."""
+        """Whether this server is the leader and has committed an entry of its own term.
+
+        Until then, its commit index may be behind that of an earlier leader (Raft §8).
+        """
         return self.is_leader and self.log.commit >= self.term_start
 
     @property
     def disk_is_stuck(self) -> bool:
-        """A write has been under way for longer than a leader may be stuck."""
+        """Whether a log write has been outstanding for ``stuck_commit_ticks`` or longer."""
         waiting = self.outstanding
         return bool(waiting) and self.now - waiting[0].since >= self.config.stuck_commit_ticks
 
     def is_active(self, node: NodeId) -> bool:
-        """Leader: that member was heard from within an election timeout."""
+        """Leader only: whether the member was heard from within the shortest election timeout."""
         if node == self.id:
             return True
         return self.now - self.progress[node].last_heard <= self.config.election_ticks_min
 
     @property
     def is_sticky(self) -> bool:
-        """A live leader was heard from recently: help nobody replace it (dissertation §4.2.3)."""
+        """Whether this server has a live leader, and therefore ignores candidates.
+
+        Without this rule, a removed or partly disconnected server could repeatedly depose a healthy
+        leader (dissertation §4.2.3).
+        """
         if not self.config.check_quorum or self.leader_link_lost or self.leader == NO_NODE:
             return False
         return self.election_elapsed < self.config.election_ticks_min
@@ -251,27 +271,34 @@ class Raft:
     # Output --------------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Queue a message; one of a term not durable yet waits until it is."""
+        """Queue a message, holding it back until its term is durable.
+
+        Otherwise a crash could return this server to an older term, in which it would accept
+        entries from a leader that it has already rejected (Raft fig. 2, dissertation §3.8).
+        """
         queue = self.messages if message.term <= self.durable_term else self.messages_after
         queue.append(message)
 
     def note(self, line: str) -> None:
-        """Report a turning point to the driver's trace."""
+        """Report an event to the ``trace`` callback, if there is one."""
         if self.trace is not None:
             self.trace(f"{self.id} term {self.term} {self.role.value}: {line}")
 
     # The log -------------------------------------------------------------------------------
 
     def append(self, entries: LogSlice) -> int:
-        """Add entries at the end of the log, and give their size in memory; a configuration
-        among them takes effect."""
+        """Append entries and return their size in memory. A configuration takes effect at once."""
         size = self.log.append(entries)
         if entries.kind is EntryKind.CONFIG:
             self._adopt_configuration(entries)
         return size
 
     def truncate(self, index: Index) -> None:
-        """Follower: drop entries that conflict with the leader's, and what rests on them."""
+        """Follower only: remove the conflicting entries from ``index`` on.
+
+        Unfinished writes and the queued acknowledgement must no longer count for these entries, and
+        any configuration among them is rolled back.
+        """
         require(not self.is_leader, "leader-append-only", f"truncation from {index}")
         self.log.truncate(index)
         for record in self.outstanding:
@@ -283,13 +310,13 @@ class Raft:
     # Configurations ------------------------------------------------------------------------
 
     def _adopt_configuration(self, entries: LogSlice) -> None:
-        """A run of CONFIG entries was appended: the last one is in force from now on."""
+        """Put the last of the newly appended configurations in force (Raft §6)."""
         assert entries.kind is EntryKind.CONFIG
         self.configurations += configurations_in(entries)
         self._configuration_changed()
 
     def _roll_back_configuration(self, index: Index) -> None:
-        """Entries from ``index`` on were truncated, configurations among them."""
+        """Return to the newest configuration before ``index``, where the log was truncated."""
         if self.electorate.index < index:
             return
         while len(self.configurations) > 1 and self.configurations[-1].index >= index:
@@ -308,13 +335,13 @@ class Raft:
             self.change = None
 
     def prune_configurations(self) -> None:
-        """The commit index moved: configurations superseded at or below it cannot come back."""
+        """Forget the configurations that a committed one supersedes. Call after each commit."""
         known = self.configurations
         while len(known) > 1 and known[1].index <= self.log.commit:
             del known[0]
 
     def restore_configuration(self, membership: Membership, index: Index) -> None:
-        """An installed snapshot carries the configuration."""
+        """Replace all configurations with that of an installed snapshot."""
         self.configurations = [Electorate(membership, index)]
         self._configuration_changed()
 
@@ -326,10 +353,10 @@ class Raft:
             self._sync_progress(self.electorate.index)
 
     def _sync_progress(self, following: Index) -> None:
-        """Leader: one Progress per other member of the configuration in force, new ones probing
-        from ``following``, an entry they surely lack.
+        """Leader only: keep one Progress for each other member of the configuration in force.
 
-        A known id keeps its progress only if the incarnation is the same: a new disk is at 0.
+        New members are probed from ``following``, an entry that they cannot have yet. A member with
+        a new incarnation counts as new, because it has lost the entries that it acknowledged.
         """
         known = self.progress
         self.progress = {}
@@ -342,7 +369,7 @@ class Raft:
             self.progress[node] = progress
         self.must_replicate = True
 
-    # Role changes: each lists what it changes ----------------------------------------------
+    # Role changes --------------------------------------------------------------------------
 
     def reset_timer(self) -> None:
         """Draw a new election timeout and start it."""
@@ -381,7 +408,7 @@ class Raft:
         self.note(f"follows {leader}")
 
     def become_pre_candidate(self) -> None:
-        """Ask around without touching term or vote (dissertation §9.6)."""
+        """Start a pre-vote, which changes neither the term nor the vote (dissertation §9.6)."""
         assert not self.is_leader
         self._leave_role()
         self.role = Role.PRE_CANDIDATE
@@ -389,7 +416,7 @@ class Raft:
         self.note("pre-votes")
 
     def become_candidate(self) -> None:
-        """Start an election in a new term, voting for ourselves (§5.2)."""
+        """Start an election in a new term, with a vote for this server (Raft §5.2)."""
         assert not self.is_leader
         require(self.is_electable, "only-voters-campaign", f"{self.electorate.membership}")
         self._leave_role()
@@ -401,7 +428,7 @@ class Raft:
         self.note("campaigns")
 
     def become_leader(self) -> None:
-        """A majority voted for us. The entry that opens the term is the caller's to append."""
+        """Become the leader after winning an election. The caller appends the term's no-op."""
         assert self.role is Role.CANDIDATE
         self._leave_role()
         self.role, self.is_leader = Role.LEADER, True

@@ -1,4 +1,4 @@
-"""Where messages and ticks go: the term gate, then one handler. All branching, no work."""
+"""Dispatches messages and ticks to their handlers, after checking each message's term."""
 
 from __future__ import annotations
 
@@ -37,7 +37,13 @@ _FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Handle one message."""
+    """Apply the term rules of Raft §5.1, then pass the message to its handler.
+
+    A higher term makes this server a follower in that term, and a message with a lower term is
+    rejected. Handlers can therefore assume that a message belongs to the current term, so a deposed
+    leader cannot change the log and an old vote or acknowledgement is never counted. Pre-vote
+    messages are the exception, and their handlers check the term themselves.
+    """
     if message.term > raft.term:
         if not _raise_term(raft, message):
             return
@@ -48,11 +54,11 @@ def step(raft: Raft, message: Message) -> None:
 
 
 def _raise_term(raft: Raft, message: Message) -> bool:
-    """A higher term makes us its follower (§5.1); False if the message must be ignored."""
+    """Adopt the message's higher term where required. Returns False to ignore the message."""
     if isinstance(message, PreVoteRequest):
         return True
     if isinstance(message, PreVoteResponse) and message.granted:
-        return True  # the term asked about, which nobody has entered yet
+        return True  # This is the proposed term, which the sender has not entered.
     if election.ignores_candidate(raft, message):
         return False
     leader = message.frm if isinstance(message, _FROM_LEADER) else NO_NODE
@@ -61,8 +67,11 @@ def _raise_term(raft: Raft, message: Message) -> bool:
 
 
 def _answer_stale(raft: Raft, message: Message) -> None:
-    """A leader or candidate of an older term learns ours, else it might wait for us for ever:
-    we are sticky to nobody, yet too far ahead to follow it."""
+    """Tell a leader or candidate of an older term about the current term.
+
+    This server cannot follow an older leader, and that leader's followers ignore this server's
+    campaigns. Without an answer, this server could stay excluded indefinitely.
+    """
     if isinstance(message, (*_FROM_LEADER, VoteRequest)):
         raft.send(HeartbeatResponse(message.frm, raft.id, raft.incarnation, raft.term, 0))
 
@@ -99,7 +108,6 @@ _HANDLERS: dict[type[Message], Callable[[Raft, Any], None]] = {
 
 
 def tick(raft: Raft) -> None:
-    """One tick passed."""
     raft.now += 1
     raft.heartbeat_elapsed += 1
     beat = raft.heartbeat_elapsed >= raft.config.heartbeat_ticks
@@ -114,7 +122,7 @@ def tick(raft: Raft) -> None:
 
 
 def ticks_to_deadline(raft: Raft) -> int:
-    """See ``RaftNode.ticks_to_deadline``. Rare states simply ask for every tick."""
+    """The number of ticks until one may act. For simplicity, uncommon states ask for every tick."""
     config = raft.config
     if not raft.is_leader:
         if raft.leader == NO_NODE or raft.failover_ticks or raft.reads.forwarded:
@@ -151,14 +159,17 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
 
 
 def _hears_a_majority(raft: Raft) -> bool:
-    """Voters heard from within an election timeout, ourselves included (check-quorum)."""
+    """Whether a majority of voters, counting the leader, is active (dissertation §6.2)."""
     active = {node: int(raft.is_active(node)) for node in raft.electorate.voters}
     return bool(raft.electorate.agreed(active))
 
 
 def _is_stuck(raft: Raft) -> bool:
-    """Commits, or our own disk, have stood still for long while there is work (a sick leader
-    that keeps heartbeating would freeze the cluster)."""
+    """Count a tick, and return whether pending entries have made no progress for too long.
+
+    Progress needs both a commit and the leader's own disk write. A stuck leader must step down,
+    because its heartbeats would keep the followers from electing another.
+    """
     mark = raft.log.applicable
     if mark >= raft.log.last or mark > raft.stuck_mark:
         raft.stuck_mark = mark

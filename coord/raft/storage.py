@@ -1,4 +1,4 @@
-"""What the core reads back of what it asked to be made durable."""
+"""The interface through which Raft reads its durable log."""
 
 from __future__ import annotations
 
@@ -15,26 +15,30 @@ class Storage(Protocol):
     """
 
     def initial_state(self) -> tuple[HardState, Membership, SnapshotMeta | None]:
-        """Hard state, newest appended membership, and the marker before the first entry: index
-        and term of the entry there, and the configuration in force at it (other fields unused).
+        """The hard state, the newest appended membership, and the compaction marker.
+
+        The marker gives the index and term of the entry before the first, and the configuration in
+        force at that entry. Its other fields are unused.
         """
         ...
 
     def first_index(self) -> Index:
-        """First index that ``slices`` can return (marker index + 1 for an empty log)."""
+        """The first index that ``slices`` can return. For an empty log, the marker's index + 1."""
         ...
 
     def last_index(self) -> Index:
-        """Last durable index (marker index for an empty log, else 0)."""
+        """The last durable index. For an empty log, the marker's index, or 0 without a marker."""
         ...
 
     def term(self, index: Index) -> Term | None:
-        """Term of an entry, or of the snapshot marker; None if compacted or beyond the end."""
+        """The term of an entry or of the marker, or None if compacted or beyond the end."""
         ...
 
     def slices(self, first: Index, last: Index, max_bytes: int) -> list[LogSlice]:
-        """Entries first..last inclusive, cut at ``max_bytes`` but never empty. Raises
-        CorruptionError (from the implementation) if a checksum fails; the core does not catch."""
+        """The entries first..last inclusive, limited to ``max_bytes`` but at least one.
+
+        Raises CorruptionError if a checksum fails. Raft does not catch it.
+        """
         ...
 
     def snapshot(self) -> SnapshotMeta | None:

@@ -1,4 +1,10 @@
-"""Leader: hand the office to a chosen voter (dissertation §3.10)."""
+"""Leadership transfer to a chosen voter (dissertation §3.10).
+
+The leader stops accepting proposals, waits until the target has its whole log, and sends
+TimeoutNow. The target then holds an ordinary election in a new term, so a lost or late message
+cannot produce two leaders in one term. Proposals stop so that the target can catch up and no voter
+refuses it for having a shorter log.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,7 @@ def begin(raft: Raft, target: NodeId) -> None:
 
 
 def continue_to(raft: Raft, progress: Progress) -> None:
-    """The target moved: once it has everything, it may campaign."""
+    """Send TimeoutNow if the target has the whole log. Otherwise continue to replicate."""
     if progress.match == raft.log.last:
         raft.send(TimeoutNow(progress.id, raft.id, raft.incarnation, raft.term))
     else:
@@ -36,7 +42,7 @@ def continue_to(raft: Raft, progress: Progress) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Give up after an election timeout: writes must not be blocked by a target that is gone."""
+    """Abandon a transfer after an election timeout, so that a failed target cannot block writes."""
     if raft.transferee == NO_NODE:
         return
     raft.transfer_elapsed += 1

@@ -1,6 +1,6 @@
-"""Values of the consensus core: identities, entries, durable state, membership, snapshots.
+"""The value types of Raft: identifiers, entries, durable state, membership and snapshots.
 
-Entries are opaque: a payload is bytes that only the state machine understands.
+Raft does not interpret commands. Their payloads are bytes that only the state machine understands.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ NodeId = NewType("NodeId", int)
 Term = NewType("Term", int)
 Index = NewType("Index", int)
 Incarnation = NewType("Incarnation", int)
-"""Random identity of one data directory: a wiped disk comes back as somebody else."""
+"""The random identifier of a data directory. A wiped server gets a new one."""
 
 NO_NODE = NodeId(0)
 
 
 class EntryKind(IntEnum):
-    """NORMAL payloads go to the state machine, CONFIG payloads are a packed Membership,
-    NOOP is the empty entry a new leader appends (Raft §8)."""
+    """What an entry's payload holds.
+
+    NORMAL is a command for the state machine, CONFIG is an encoded Membership, and NOOP is the
+    empty entry that a new leader appends (Raft §8).
+    """
 
     NORMAL = 0
     NOOP = 1
@@ -30,10 +33,12 @@ class EntryKind(IntEnum):
 
 @dataclass(slots=True, init=False)
 class LogSlice:
-    """A run of consecutive entries of one term and one kind: how entries travel everywhere
-    (proposal, log write, AppendEntries, apply), so that cost is paid per batch.
+    """An entry batch: consecutive entries of one term and one kind.
 
-    Invariant: ``payloads`` is not empty and never mutated once the slice is shared.
+    Entries are proposed, written, replicated and applied in this form, so that most costs are paid
+    once per batch.
+
+    Invariant: ``payloads`` is not empty, and is never mutated once the slice is shared.
     """
 
     first: Index
@@ -57,16 +62,19 @@ class LogSlice:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """Durable before any message that depends on it (Raft §5.1, fig. 2)."""
+    """The term and vote, which must be durable before a message depends on them (Raft fig. 2)."""
 
     term: Term = Term(0)
     vote: NodeId = NO_NODE
 
 
 class MemberRole(IntEnum):
-    """Learners receive the log and neither vote nor count. A LEARNER, which the manual calls an
-    observer, stays one. One that is JOINING is promoted by whichever node leads once it has caught
-    up: the log remembers the intention."""
+    """Whether a member votes.
+
+    Learners receive the log, but do not vote or count towards a majority. A LEARNER, which the
+    manual calls an observer, is never promoted automatically. A JOINING learner is promoted once it
+    has caught up. The role is stored in the log, so any later leader can complete the promotion.
+    """
 
     VOTER = 0
     LEARNER = 1
@@ -75,7 +83,7 @@ class MemberRole(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One member; addresses are "host:port" as the others should dial them."""
+    """A server in the membership. Its addresses are the "host:port" at which others reach it."""
 
     id: NodeId
     incarnation: Incarnation
@@ -91,9 +99,10 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The configuration. Joint while ``outgoing`` is not empty (Raft §6, joint consensus).
+    """The cluster's configuration.
 
-    ``members``: the incoming configuration, sorted by id. ``outgoing``: the voters being left.
+    ``members`` is the incoming configuration, sorted by id. During joint consensus (Raft §6),
+    ``outgoing`` holds the voters of the previous configuration. Otherwise it is empty.
     """
 
     members: tuple[Member, ...] = ()
@@ -101,7 +110,7 @@ class Membership:
 
     @property
     def is_joint(self) -> bool:
-        """Decisions need a majority of both configurations."""
+        """Whether decisions need a majority of both the incoming and the outgoing voters."""
         return bool(self.outgoing)
 
     @property
@@ -111,11 +120,11 @@ class Membership:
 
     @property
     def learners(self) -> tuple[Member, ...]:
-        """Learners of the incoming configuration, joining ones too, sorted by id."""
+        """Learners of the incoming configuration, including joining ones, sorted by id."""
         return tuple(m for m in self.members if m.role is not MemberRole.VOTER)
 
     def find(self, node: NodeId) -> Member | None:
-        """The member with that id, looked up among the incoming first."""
+        """The member with this id. An incoming member takes precedence over an outgoing one."""
         for member in (*self.members, *self.outgoing):
             if member.id == node:
                 return member
@@ -145,7 +154,7 @@ class Membership:
 
     @classmethod
     def decode(cls, data: bytes) -> Membership:
-        """Inverse of ``encode``. Raises ValueError on anything it cannot have produced."""
+        """The inverse of ``encode``. Raises ValueError for data that ``encode`` cannot produce."""
         try:
             form, incoming, outgoing = _HEAD.unpack_from(data, 0)
             if form not in (_FORMAT, _EXTENDED_FORMAT):
@@ -203,20 +212,19 @@ def _decode_member(data: bytes, offset: int) -> tuple[Member, int]:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot stands for: the state after ``index``, and the file that holds it."""
+    """Describes a snapshot of the state after entry ``index``, and the file that holds it."""
 
     index: Index
     term: Term
     membership: Membership
     checksum: bytes = b""
-    """SHA-256 of the file; identifies it for a resumed transfer."""
+    """The SHA-256 of the file, which identifies the file when a transfer resumes."""
     length: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """A linearizable read round: reads registered under ``read_id`` may be served once the
-    state machine has applied ``index``."""
+    """A confirmed read request, which may be served once ``index`` has been applied."""
 
     read_id: int
     index: Index

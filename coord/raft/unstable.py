@@ -1,6 +1,7 @@
-"""The end of the log in memory: every entry not yet durable, and recent ones that are.
+"""The in-memory tail of the log: every entry that is not durable yet, and recent ones that are.
 
-Kept as the runs they arrived in, so that a batch costs a few list operations however long it is.
+Entries stay in the slices in which they arrived, so a batch of any length costs only a few list
+operations.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ _SLICE_OVERHEAD = 256
 
 
 def size_of(payloads: list[bytes]) -> int:
-    """Approximate memory of a run in bytes, so that bounds hold for tiny entries as well."""
+    """The approximate memory use of a slice. The overheads make limits hold for tiny entries."""
     return sum(map(len, payloads)) + _ENTRY_OVERHEAD * len(payloads) + _SLICE_OVERHEAD
 
 
 def sub_slice(entries: LogSlice, first: Index, last: Index) -> LogSlice:
-    """Entries first..last of a run that covers them; the run itself if that is all of it."""
+    """The entries first..last of a slice. Returns the same object if that is the whole slice."""
     start = first - entries.first
     stop = last - entries.first + 1
     assert 0 <= start < stop <= len(entries.payloads), "outside the slice"
@@ -30,12 +31,11 @@ def sub_slice(entries: LogSlice, first: Index, last: Index) -> LogSlice:
 
 
 def payload_bytes(entries: LogSlice) -> int:
-    """Bytes of a run's payloads."""
     return sum(map(len, entries.payloads))
 
 
 def limit_to_bytes(entries: LogSlice, max_bytes: int) -> LogSlice:
-    """The longest prefix of a run within ``max_bytes`` of payload, at least one entry."""
+    """The longest prefix with at most ``max_bytes`` of payload, but at least one entry."""
     if payload_bytes(entries) <= max_bytes:
         return entries
     ends = list(accumulate(map(len, entries.payloads)))
@@ -44,12 +44,12 @@ def limit_to_bytes(entries: LogSlice, max_bytes: int) -> LogSlice:
 
 
 def joins(entries: LogSlice, other: LogSlice) -> bool:
-    """``other``, which follows ``entries``, may become one run with it."""
+    """Whether ``other``, which follows ``entries``, can be merged with it into one slice."""
     return other.term == entries.term and other.kind is entries.kind is EntryKind.NORMAL
 
 
 def joined(slices: list[LogSlice]) -> LogSlice:
-    """The longest single run that consecutive runs begin with."""
+    """Merge the first of the consecutive ``slices`` with as many following ones as possible."""
     entries = slices[0]
     count = 1
     while count < len(slices) and joins(entries, slices[count]):
@@ -63,9 +63,9 @@ def joined(slices: list[LogSlice]) -> LogSlice:
 
 
 class Tail:
-    """Consecutive runs from ``first`` up to ``last``; empty when ``last == first - 1``.
+    """The slices that hold entries ``first`` to ``last``. Empty when ``last == first - 1``.
 
-    Invariant: runs are contiguous, and their terms never decrease.
+    Invariant: the slices are contiguous, and their terms never decrease.
     """
 
     __slots__ = ("_firsts", "_sizes", "_slices", "bytes", "first", "last")
@@ -79,7 +79,7 @@ class Tail:
         self._sizes: list[int] = []
 
     def append(self, entries: LogSlice) -> int:
-        """Add a run that starts right after the end; gives its size."""
+        """Append a slice that starts at ``last + 1``, and return its size in memory."""
         assert entries.first == self.last + 1, "a hole in the log"
         assert not self._slices or self._slices[-1].term <= entries.term, "terms go backwards"
         size = size_of(entries.payloads)
@@ -104,7 +104,7 @@ class Tail:
             self.append(sub_slice(kept, kept.first, Index(index - 1)))
 
     def restart(self, first: Index) -> None:
-        """Hold nothing; the next run starts at ``first``."""
+        """Empty the tail. The next slice must start at ``first``."""
         self._slices.clear()
         self._firsts.clear()
         self._sizes.clear()
@@ -113,7 +113,7 @@ class Tail:
         self.last = Index(first - 1)
 
     def evict(self, last: Index, target: int) -> None:
-        """Drop whole runs from the front, none beyond ``last``, until ``target`` bytes remain."""
+        """Drop the oldest slices until at most ``target`` bytes remain, but none past ``last``."""
         count = 0
         size = self.bytes
         while size > target and count < len(self._slices) and self._slices[count].last <= last:
@@ -125,12 +125,12 @@ class Tail:
             del self._slices[:count], self._firsts[:count], self._sizes[:count]
 
     def slice_at(self, index: Index) -> LogSlice:
-        """The run that holds ``index``."""
+        """The slice that contains ``index``."""
         newest = self._slices[-1]
         return newest if index >= newest.first else self._slices[self._position(index)]
 
     def read(self, first: Index, last: Index) -> list[LogSlice]:
-        """The runs covering first..last, the outer ones cut to fit."""
+        """The slices that cover first..last, with the outer ones trimmed to that range."""
         assert self.first <= first <= last <= self.last, "outside the tail"
         newest = self._slices[-1]
         if first == newest.first and last == self.last:
@@ -144,8 +144,7 @@ class Tail:
         return slices
 
     def gather(self, first: Index, max_bytes: int) -> tuple[LogSlice, int]:
-        """From ``first``, as many entries of one term and kind as fit, in one run; and about
-        how many bytes that is."""
+        """One merged slice from ``first``, limited to ``max_bytes``, and its approximate size."""
         at = self._position(first)
         entries = self._slices[at]
         size = self._sizes[at]

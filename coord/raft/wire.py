@@ -1,8 +1,8 @@
-"""Messages as flat tuples of ints, bytes, bools and lists, for any codec to pack.
+"""Converts messages to and from tuples of plain values, which a codec such as msgpack can pack.
 
-``to_wire`` gives (tag, to, from, incarnation, term, fields…); ``from_wire`` validates what arrives
-and raises ValueError on anything else: peers are authenticated, not trusted to be bug-free. What a
-newer version adds stands at the end of a list and is ignored (see CONTRIBUTING.md).
+A tuple is (tag, to, from, incarnation, term, fields…). Incoming values are validated, because even
+an authenticated peer can have bugs. Unknown trailing fields are ignored, so that a newer release
+can add some (see CONTRIBUTING.md).
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ _KINDS: Final = {int(kind): kind for kind in EntryKind}
 _BYTES_MAX: Final = 2**31
 _INT_MAX: Final = 2**64
 _USUAL_MAX: Final = 2**60
-"""Only random numbers are larger. Compiled code compares those that fit a machine word at once."""
+"""The bound for the fast path of validation. Smaller integers fit a machine word, which compiled
+code compares cheaply. Only random identifiers are larger."""
 
 
 def to_wire(message: Message) -> tuple[Any, ...]:
@@ -73,7 +74,7 @@ def _append_entries(values: Sequence[Any]) -> AppendEntries:
 
 
 def _check_naturals(values: Sequence[Any]) -> None:
-    """All at once: this runs for every message."""
+    """Check that all values are unsigned 64-bit integers, without a call for each usual value."""
     for value in values:
         if type(value) is not int or not 0 <= value < _USUAL_MAX:
             _natural(value)
@@ -121,7 +122,7 @@ def _data(value: Any) -> bytes | None:
 
 
 def _parts(value: Any, count: int) -> Any:
-    """Its first ``count`` elements."""
+    """The first ``count`` elements of a list, without any that a newer release has added."""
     if not isinstance(value, _LISTS) or len(value) < count:
         raise ValueError(f"not a list of {count} or more")
     return value[:count]
@@ -165,7 +166,7 @@ _SPECIAL: dict[str, Callable[[Any], Any]] = {
 def _reader(name: str, annotation: Any) -> Callable[[Any], Any]:
     if name in _SPECIAL:
         return _SPECIAL[name]
-    # compiled classes know their annotations as types
+    # Annotations are strings in interpreted classes, and types in compiled ones.
     return _flag if annotation in {"bool", bool} else _natural
 
 
@@ -175,4 +176,4 @@ _READERS: dict[type[Message], list[Callable[[Any], Any]]] = {
 _PLAIN: frozenset[type[Message]] = frozenset(
     cls for cls, readers in _READERS.items() if set(readers) == {_natural}
 )
-"""All their fields are unsigned: nearly every message but those that carry entries."""
+"""The message classes whose fields are all unsigned integers, which are validated in one pass."""
