@@ -32,20 +32,20 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 APPLY_ENTRIES_MAX: int = 4_096
-"""Not Final: a compiled copy would hold the number, and simulated nodes are given smaller ones."""
+"""Not Final, because mypyc would inline the value and the simulator sets smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
-"""Commands in one batch, unless the first is larger. A batch is published in one step."""
+"""Limits the commands of a batch, which is published in one step. A larger command goes alone."""
 APPLY_CHANGES_MAX: Final = 1_000
-"""A short command that ends a session can make 10,000 changes."""
+"""Limits a batch by its changes too, since a short command that ends a session can make 10,000."""
 FLUSHED_BYTES_MAX: Final = 256 * KIB
-"""Flushing more in one step would delay the event loop."""
+"""The most that is flushed in a single step. More would delay the event loop."""
 FLUSH_POLL_MS: Final = 2
 """How often an otherwise idle loop checks on a flush that runs on a thread."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
 """After 2 s of failed applies a leader hands over."""
 APPLY_FAILURES_TO_END: Final = 150
-"""After 30 s of failed applies, though there is space, the tree's file is beyond hope."""
+"""After 30 s of failed applies with free disk space, the server stops, to rebuild its tree."""
 
 
 class Applier:
@@ -72,7 +72,8 @@ class Applier:
         self._on_progress = on_progress
         self._fail = fail
         self.is_due = True
-        """The driver's next flush must call ``run``. Recovery may have left the tree to flush."""
+        """Whether the driver must call ``run``. Initially true, as recovery may leave changes to
+        flush."""
         self._suspended = False
         self._current: list[LogSlice] = []
         self._committed: list[LogSlice] = []
@@ -91,13 +92,13 @@ class Applier:
             *store.tree.damage,
         )
         self._flush_waiters: deque[tuple[int, Callable[[], None]]] = deque()
-        """Each with the flushed index that it waits for."""
+        """Callbacks, each with the index up to which the tree must be flushed first."""
         self._apply_failures = 0
         self.applied_entries = 0
 
     @property
     def is_stuck(self) -> bool:
-        """Writes to the tree have failed repeatedly and work is waiting."""
+        """Whether writes to the tree have failed repeatedly and work is waiting."""
         return self._apply_failures >= APPLY_FAILURES_TO_LEAVE and self.has_work()
 
     @property
@@ -106,7 +107,7 @@ class Applier:
         return len(self._committed)
 
     def add(self, committed: list[LogSlice]) -> None:
-        """Queue entries that are committed and durable on this server. Called during a flush."""
+        """Queue committed, locally durable entries. The driver calls ``run`` afterwards."""
         self._committed.extend(committed)
         self.is_due = True
 
@@ -151,7 +152,6 @@ class Applier:
         self._store.machine.abort_flush()
 
     def resume(self) -> None:
-        """Apply entries again."""
         self._suspended = False
         self.wake()
 
@@ -160,7 +160,7 @@ class Applier:
         self._committed.clear()
 
     def run(self) -> None:
-        """Begin to apply what is committed, unless that is in progress."""
+        """Start the job that applies committed entries, unless it is running."""
         self.is_due = False
         if not self._has_job:
             self._has_job = True
@@ -185,14 +185,14 @@ class Applier:
         self._has_job = False
 
     def _continue_flush_later(self) -> None:
-        """A flush that nothing waits for takes one step per iteration of the loop."""
+        """Schedule the next step of a background flush, which takes one step per loop iteration."""
         if self._store.tree.is_waiting:
             self._poll()
         elif self.has_work():
             self.wake()
 
     def _poll(self) -> None:
-        """The job does not sleep, so that entries committed meanwhile are applied at once."""
+        """Set a timer to check the flush thread. Sleeping in the job would delay new entries."""
         if not self._is_poll_due:
             self._is_poll_due = True
             self._loop.call_later(FLUSH_POLL_MS, self._end_poll)
@@ -205,14 +205,17 @@ class Applier:
         return {"request": "apply", "revision": self._store.machine.applied_index}
 
     def has_work(self) -> bool:
-        """Entries are waiting to be applied, or the tree needs flushing."""
+        """Whether entries are waiting to be applied, or the tree needs flushing."""
         if self._committed or self._applying is not None or self._flush_waiters:
             return True
         return self._store.tree.has_flush_work()
 
     def _apply_step(self) -> bool:
-        """Take a step of the current batch, or between batches one of the flush. Returns True if
-        only a flush is left that nothing waits for, or if the flush waits for a thread."""
+        """Take one step of the current batch or, between batches, one step of the tree's flush.
+
+        Returns True if the job should end for now, because at most a background flush is left or
+        because the flush is waiting for its thread.
+        """
         machine = self._store.machine
         if self._flush_waiters and self._applying is None:
             self._serve_flush_waiters()
@@ -233,7 +236,11 @@ class Applier:
         return False
 
     def _apply_failed(self, error: Exception) -> None:
-        """A local failure is never a result: nothing was applied, stall and try again."""
+        """Requeue the batch after a storage error, and escalate if the errors continue.
+
+        A local failure must not become a command's result. The other servers apply the command
+        successfully, so this one would diverge from them.
+        """
         self._put_back()
         self._apply_failures += 1
         if self._apply_failures >= APPLY_FAILURES_TO_END and not self._store.space.disk_is_short:
@@ -243,7 +250,7 @@ class Applier:
             self._events.on_apply_stalled()
 
     def _put_back(self) -> None:
-        """The batch on its way into the tree is committed and not applied, as before."""
+        """Abandon the batch in progress, and return its entries to the front of the queue."""
         if self._applying is not None:
             self._applying.close()
             self._applying = None
@@ -257,6 +264,7 @@ class Applier:
         )
 
     def _take_committed(self) -> list[LogSlice]:
+        """Remove the next batch from the queue, within the limits on its bytes and entries."""
         taken: list[LogSlice] = []
         count, room = 0, APPLY_BYTES_MAX
         for slice_ in self._committed:
@@ -276,6 +284,7 @@ class Applier:
         return taken
 
     def _applied(self, batch: AppliedBatch) -> None:
+        # The state machine may end a batch early. The remaining entries are applied next.
         if batch.last < self._current[-1].last:
             left = [_after(it, batch.last) for it in self._current if it.last > batch.last]
             self._committed[:0] = left

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 class DigestExchange:
-    """``alarm`` is set while the voters' digests differ and none has a majority."""
+    """Shares this server's digest samples, and compares them with those of its peers.
+
+    ``alarm`` is set while the voters' digests differ and none has a majority.
+    """
 
     def __init__(
         self,
@@ -50,7 +53,6 @@ class DigestExchange:
             self._compare(self._own_id, index, digest)
 
     def on_sample(self, peer: NodeId, message: DigestSample) -> None:
-        """Compare a peer's sample."""
         self._compare(peer, message.revision, message.digest)
 
     def _compare(self, node: NodeId, index: int, digest: int) -> None:

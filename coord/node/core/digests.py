@@ -19,8 +19,12 @@ if TYPE_CHECKING:
 
 
 class Verdict(Enum):
-    """AGREED: nothing to see, or not enough answers yet. MINORITY: this node is wrong.
-    SPLIT: values differ and none has a majority; an alarm, since nobody can tell who is right."""
+    """The result of comparing the digests for one index.
+
+    - AGREED: there is no evidence against this server, possibly because samples are missing.
+    - MINORITY: a majority of the voters has a digest that differs from this server's.
+    - SPLIT: every voter has reported and no digest has a majority, so the correct one is unknown.
+    """
 
     AGREED = "agreed"
     MINORITY = "minority"
@@ -28,22 +32,22 @@ class Verdict(Enum):
 
 
 class DigestSamples:
-    """What each node said about each sampled index."""
+    """The digest that each server reported for each recently sampled index."""
 
     def __init__(self, own: NodeId) -> None:
         self._own = own
         self._samples: OrderedDict[int, dict[NodeId, int]] = OrderedDict()
         self._split_at = 0
         self._agreed_at = 0
-        """The newest index at which every voter said the same."""
+        """The newest index at which all voters reported the same digest."""
 
     @property
     def is_split(self) -> bool:
-        """States differed without a majority, and all voters have not agreed since."""
+        """Whether a sample had no majority, and the voters have not all agreed on a later one."""
         return self._split_at > self._agreed_at
 
     def note(self, node: NodeId, index: int, digest: int, voters: Collection[NodeId]) -> Verdict:
-        """Record one sample and judge its index."""
+        """Record a server's sample, and return the verdict for its index."""
         said = self._samples.setdefault(index, {})
         said[node] = digest
         while len(self._samples) > DIGEST_SAMPLES_KEPT:

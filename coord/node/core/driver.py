@@ -1,13 +1,14 @@
 """Runs Raft's Ready loop: proposes commands, writes the log and sends messages.
 
-One flush handles all input from one iteration of the event loop. Proposals become one entry
-batch, messages one socket write per peer, and log changes one write. Committed entries go to
-``applier`` and snapshot chunks to ``snapshot_transfer``.
+One flush of the driver handles all input from one iteration of the event loop. (It is unrelated to
+a flush of the tree.) Proposals become one entry batch, messages one socket write per peer, and log
+changes one write. Committed entries go to ``applier`` and snapshot chunks to ``snapshot_transfer``.
 
-``messages`` are sent immediately, ``messages_after`` only when every earlier write is durable.
-Entries are applied only once they are durable on this server (docs/internals/raft.md).
+A Ready's ``messages`` are sent immediately, and its ``messages_after`` only when its own write and
+every earlier one are durable. Entries are applied only once they are durable on this server
+(docs/internals/raft.md).
 
-Nothing polls for work. Whoever queues some, or calls Raft from outside, calls ``wake``.
+The driver does not poll. Code that queues work or calls Raft directly must call ``wake``.
 """
 
 from __future__ import annotations
@@ -36,9 +37,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 WRITES_UNDER_WAY_MAX: Final = 1
-"""While this many log writes are under way, proposals gather for the next: the disk sets the pace,
-and a batch costs one write, one message to each peer and one apply, however many clients there are.
-"""
+"""While this many log writes are in progress, proposals accumulate for the next one. Batches thus
+grow with the load, and each costs one write, one message per peer and one apply."""
 
 
 class Driver:
@@ -66,7 +66,7 @@ class Driver:
         self.proposals = Proposals()
         self.outbox = PeerOutbox(raft.awaiting, transport, clock, loop, self.wake, self._on_dropped)
         self._waiting: deque[Ready] = deque()
-        """The oldest Ready that is being written to the log, and the later ones that must wait."""
+        """The Readys that wait for the log, in order. The first one's write is in progress."""
         self.applier = Applier(
             raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
         )
@@ -74,19 +74,22 @@ class Driver:
         self._stamp_term: Term | None = None
         self._stamp_base_ms = 0
         self.proposed = 0
-        """Commands that entered this leader's log."""
+        """The number of commands that this server has appended as leader."""
         self.flushes = 0
 
     # --- inputs ---------------------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
-        """This node leads its term (perhaps not yet ready to take proposals)."""
+        """Whether this server is the leader. It may not accept proposals yet."""
         return self.raft.is_leader
 
     @property
     def accepts_proposals(self) -> bool:
-        """Leader whose own first entry is applied: it knows every session and the log's time."""
+        """Whether this server is the leader and has applied the first entry of its term.
+
+        Its state then includes all earlier terms, so it knows every session and the log time.
+        """
         return self.raft.is_leader and self.store.machine.applied_term == self.raft.term
 
     @property
@@ -95,7 +98,7 @@ class Driver:
         return self.applier.applied_entries
 
     def propose(self, commands: list[bytes]) -> bool:
-        """Queue commands for the next flush; False if the queue is full or this is no leader."""
+        """Queue commands for the next flush. Returns False on a non-leader or a full queue."""
         if not self.raft.is_leader or not self.proposals.add(commands):
             return False
         self.outbox.wrote()
@@ -108,28 +111,28 @@ class Driver:
         self.wake()
 
     def step(self, messages: list[Message]) -> None:
-        """Raft messages from a peer."""
+        """Pass a peer's messages to Raft."""
         step = self.raft.step
         for message in messages:
             step(message)
         self._wake_for_work()
 
     def tick(self, count: int = 1) -> None:
-        """Raft ticks. Most leave nothing to do, and then nothing is flushed."""
+        """Advance Raft's timers by ``count`` ticks."""
         for _ in range(count):
             self.raft.tick()
             self.outbox.tick()
         self._wake_for_work()
 
     def _wake_for_work(self) -> None:
-        """Flush only if there is work: most ticks and heartbeat responses leave none."""
+        """Schedule a flush only if there is work. Most ticks and heartbeat responses leave none."""
         if not self._flush_due and (
             self.outbox.gathered or self.proposals.commands or self.raft.has_ready()
         ):
             self.wake()
 
     def queues(self) -> dict[str, int]:
-        """What waits: proposals for the log, log writes for the disk, committed runs for apply."""
+        """The numbers of queued proposals, unfinished log writes and unapplied entry batches."""
         return {
             "proposals": len(self.proposals.commands),
             "log_writes": len(self._waiting),
@@ -137,30 +140,32 @@ class Driver:
         }
 
     def read_index(self, read_id: int) -> bool:
-        """Start a linearizable read round; False if no leader is known. Called while a flush
-        begins, which then sends it."""
+        """Start a linearizable read round. Returns False if no leader is known.
+
+        This does not wake the driver. Call it from ``on_flush``, so that the same flush sends it.
+        """
         return self.raft.read_index(read_id)
 
     def transfer(self, successor: NodeId) -> None:
-        """Give leadership away. Raises RaftRefusal."""
+        """Start transferring leadership to ``successor``. Raises RaftRefusal."""
         self.raft.transfer(successor)
         self._events.on_transfer(self.raft.term)
         self.wake()
 
     def wake(self) -> None:
-        """Flush once after the input of this turn of the loop."""
+        """Schedule one flush, to run after the input of this iteration of the event loop."""
         if not self._flush_due and not self.stopped:
             self._flush_due = True
             self._loop.call_soon(self._flush)
 
     def stop(self) -> None:
-        """Do nothing any more; a write in flight is left to the log writer."""
+        """Stop processing. The log writer may finish a write, but its result is ignored."""
         self.stopped = True
         self.snapshots.stop()
         self.applier.suspend()
 
     def fail(self, error: BaseException) -> None:
-        """The node cannot go on: nothing is acknowledged from here on."""
+        """Stop after a fatal error, so that nothing more is acknowledged, and report the error."""
         self.stopped = True
         self.snapshots.stop()
         self._events.on_fatal(error)
@@ -173,7 +178,8 @@ class Driver:
             return
         self.flushes += 1
         self._events.on_flush()
-        self._flush_due = False  # Only now: this flush handles whatever on_flush has queued.
+        # Cleared after on_flush, because this flush also handles the work that on_flush queues.
+        self._flush_due = False
         if self.proposals.commands:
             self._propose_queued()
         if self.raft.has_ready():
@@ -188,16 +194,19 @@ class Driver:
 
     def _propose_queued(self) -> None:
         if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:
-            # What is left waits for the end of the log write, or for a tick.
+            # Commands that stay queued are retried after the log write or at a later tick.
             stamp, batch = self._stamp(), self.proposals.next_batch()
-            # Raft refuses if too much is uncommitted, or while leadership moves.
+            # Raft refuses if too much is uncommitted, or during a leadership transfer.
             if self.raft.propose([stamp + command for command in batch]) is not None:
                 self.proposed += len(batch)
                 self.proposals.proposed(batch)
 
     def _stamp(self) -> bytes:
-        """wall_ms and log_ms of a batch: log time starts at the last applied value and advances
-        by this leader's monotonic clock, so that clock steps have no effect."""
+        """The wall time and log time that prefix each command of a batch.
+
+        In each term, log time starts at the last applied value and advances with the leader's
+        monotonic clock, so a step of the wall clock does not affect it.
+        """
         now_ms = self._clock.monotonic_ms()
         if self._stamp_term != self.raft.term:
             self._stamp_term = self.raft.term
@@ -218,7 +227,9 @@ class Driver:
             self._queue(ready.messages)
         if ready.must_wait:
             if ready.needs_sync and self.outbox.gathered:
-                self.outbox.send_half()  # They write while this disk does (dissertation §10.2.1).
+                # Send first, so that followers write in parallel with the leader (dissertation
+                # §10.2.1).
+                self.outbox.send_half()
             self._persist(ready)
         if ready.committed:
             self.applier.add(ready.committed)
@@ -251,6 +262,11 @@ class Driver:
     # --- durability -----------------------------------------------------------------------------
 
     def _persist(self, ready: Ready) -> None:
+        """Submit a Ready's write, and hold its ``messages_after`` until the write is durable.
+
+        A Ready with nothing to write still waits for earlier ones, because its votes and
+        acknowledgements may refer to state that they are writing.
+        """
         self._waiting.append(ready)
         if ready.needs_sync:
             write = LogWrite(ready.entries, ready.hard_state, ready.appended_membership)
@@ -259,12 +275,12 @@ class Driver:
             self._release()
 
     def _on_written(self, error: BaseException | None) -> None:
-        """The log writer reports in the order of submission, so this is the first waiting Ready."""
+        """Finish the first waiting Ready. The log writer reports in the order of submission."""
         if self.stopped:
             return
         if error is not None:
-            # EIO, ENOSPC and short writes look alike: what the disk holds is unknown, so
-            # nothing may be acknowledged from here on (docs/internals/storage.md).
+            # After EIO, ENOSPC or a short write, the disk's contents are unknown, so nothing more
+            # may be acknowledged (docs/internals/storage.md).
             self.fail(error)
             return
         self._release()
@@ -294,7 +310,7 @@ class Driver:
         self.wake()
 
     def best_successor(self, unfit: Container[NodeId] = ()) -> NodeId:
-        """The live voter that has most of the log, to hand leadership to; NO_NODE if none."""
+        """The active voter with the highest match index that is not ``unfit``, or NO_NODE."""
         voters = [
             progress
             for progress in self.raft.statistics().progress
@@ -303,13 +319,12 @@ class Driver:
         return max(voters, key=lambda progress: progress.match).id if voters else NO_NODE
 
     def hand_over(self, unfit: Container[NodeId] = ()) -> bool:
-        """Give leadership to the best follower that is not ``unfit``; False if this node does not
-        lead or none can."""
+        """Transfer leadership to the best successor. Returns whether a transfer is in progress."""
         successor = self.best_successor(unfit)
         if not self.is_leader or not successor:
             return False
         try:
             self.transfer(successor)
         except RaftRefusal:
-            return bool(self.raft.transferee)  # A transfer is under way already, or impossible.
+            return bool(self.raft.transferee)  # An earlier transfer may still be in progress.
         return True

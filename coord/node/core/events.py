@@ -13,7 +13,7 @@ class DriverEvents(Protocol):
     """Implemented by ``Node``."""
 
     def on_flush(self) -> None:
-        """A flush begins: hand over what has gathered (commands, read rounds)."""
+        """The driver begins a flush. Pass it the queued commands and read rounds."""
 
     def on_membership(self) -> None:
         """The log has a new configuration, or a truncation has restored an earlier one."""
@@ -22,7 +22,7 @@ class DriverEvents(Protocol):
         """Messages to this peer were dropped."""
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """The tree has taken these entries; called once per batch, in order."""
+        """A batch was applied to the tree. Called once per batch, in order."""
 
     def holds_apply(self) -> bool:
         """Whether apply must wait for watch events. Wake the applier when that ends."""
@@ -38,10 +38,10 @@ class DriverEvents(Protocol):
         """Rounds up to ``read_id`` may be served from the applied state."""
 
     def on_reads_dropped(self) -> None:
-        """Outstanding read rounds are void; start new ones."""
+        """Raft has dropped unconfirmed read rounds. Start new ones."""
 
     def on_leadership(self, term: Term, leader: NodeId) -> None:
-        """Term or leader changed as this node sees it (leader 0: unknown)."""
+        """The term or the known leader has changed. ``leader`` is NO_NODE if none is known."""
 
     def on_transfer(self, term: Term) -> None:
         """This leader has asked another server to take over."""
@@ -53,4 +53,4 @@ class DriverEvents(Protocol):
         """A follower could not use the snapshot that it was sent."""
 
     def on_fatal(self, error: BaseException) -> None:
-        """The node cannot go on; nothing unacknowledged may be acknowledged any more."""
+        """The server must stop, and must not acknowledge anything more."""

@@ -30,12 +30,12 @@ log = logging.getLogger(__name__)
 
 class _Support(NamedTuple):
     level: int
-    """The newest that a member supports; 0 if it has not introduced itself."""
+    """The highest level that the member supports, or 0 if no hello has arrived from it."""
     holds: bool
 
 
 class FeatureLevels:
-    """What each member announced in its hello, and the step that follows from it."""
+    """Tracks the level that each member supports, and proposes raising the cluster's level."""
 
     def __init__(
         self,
@@ -58,16 +58,16 @@ class FeatureLevels:
         self._logged_hold = 0
         self._finalizing: list[Callable[[list[Any] | CoordError], None]] = []
         self.on_level: Callable[[int], None] = lambda _level: None
-        """Told the cluster's level at every upkeep."""
+        """Called with the cluster's level at every upkeep."""
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer's hello."""
+        """Record the supported level and the hold from a peer's hello."""
         self._announced = {key: it for key, it in self._announced.items() if key[0] != peer}
         support = _Support(hello.get("feature_level", 0), hello.get("upgrade_hold", False))
         self._announced[peer, hello["incarnation"]] = support
 
     def upkeep(self) -> None:
-        """Called periodically; raises the level on the leader."""
+        """Answer finished requests and, on the leader, raise the level. Called periodically."""
         current = self._store.machine.feature_level
         self.on_level(current)
         if current >= self._own.level:

@@ -22,16 +22,17 @@ if TYPE_CHECKING:
 RESEND_MS: Final = 50
 PROGRESS_CHECK_MS: Final = 500
 LOST_BYTES: Final = 512 * 1024
-"""What is unapplied has another PROGRESS_CHECK_MS for each of these: over a slow link it is on its
-way still, and sent once more it would only take longer."""
+"""The wait before a resend grows by PROGRESS_CHECK_MS for each this many unapplied bytes. On a slow
+link the commands may still be in transit, and a second copy would only add to the delay."""
 BACKLOG_BYTES: Final = 8 * 1024 * 1024
 """Half of what a peer link queues before it drops messages."""
 FORWARD_BYTES_MAX: Final = 256 * 1024
-"""Per message, but for a longer command: each tells the leader that its sender lives."""
+"""The limit on one message, unless a single command is larger. The leader counts each message as
+contact with its sender, so no message should take long to arrive."""
 
 
 class Forwarder:
-    """Outgoing commands of one node's gateway."""
+    """Sends this server's commands to the leader and, on the leader, proposes those of peers."""
 
     def __init__(
         self, driver: Driver, loop: Loop, unapplied: Callable[[], Iterable[bytes]]
@@ -40,7 +41,7 @@ class Forwarder:
         self._driver = driver
         self._loop = loop
         self.commands: list[bytes] = []
-        """To be sent with the next flush. Invariant: a flush is due unless this is empty."""
+        """The commands for the driver's next flush. Invariant: a flush is due if there are any."""
         self._unapplied = unapplied
         self._resend_due = False
         self._awaits_backlog = False
@@ -48,7 +49,7 @@ class Forwarder:
         self._stalls = 0
         self._commit_at_stall = 0
         self.progress = 0
-        """Grows with every command of this gateway that is applied here."""
+        """A counter that grows whenever this server applies one of its own commands."""
         self.resends = 0
 
     def forward(self, command: bytes) -> None:
@@ -58,7 +59,7 @@ class Forwarder:
         self.commands.append(command)
 
     def flush(self) -> None:
-        """Hand the gathered commands to the leader. Without one they wait to be resent."""
+        """Send the queued commands to the leader. If none is known, a later resend covers them."""
         if not self.commands:
             return
         batch, self.commands = self.commands, []
@@ -79,14 +80,17 @@ class Forwarder:
             self._driver.wake()
 
     def resend_later(self) -> None:
-        """Resend after a pause; one at a time."""
+        """Schedule a resend after a pause, unless one is already scheduled."""
         if not self._resend_due:
             self._resend_due = True
             self._loop.call_later(RESEND_MS, self._resend_now)
 
     def on_dropped(self) -> None:
-        """A batch for the leader was dropped. If our own commands fill the link's queue, wait
-        until they have had time to arrive: another copy would keep the queue full."""
+        """Schedule a resend after messages to the leader were dropped.
+
+        If this server's own commands fill the link's queue, the resend waits until they have had
+        time to arrive, because another copy would keep the queue full.
+        """
         if self._resend_due or self._awaits_backlog:
             return
         size = sum(map(len, self._unapplied()))
@@ -105,14 +109,14 @@ class Forwarder:
         self.resend()
 
     def check_progress(self) -> None:
-        """Called every PROGRESS_CHECK_MS: a batch lost on the way goes out again."""
+        """Resend the unapplied commands if progress has stalled. Called every PROGRESS_CHECK_MS."""
         has_moved = self.progress != self._progress_mark
         self._progress_mark = self.progress
         self._stalls = 0 if has_moved else self._stalls + 1
         if self._stalls == 1:
             self._commit_at_stall = self._driver.raft.commit
         if self._driver.raft.applied_index < self._commit_at_stall:
-            return  # The commands may be among the entries that wait behind a long one.
+            return  # The commands may be committed already, and waiting behind a slow entry.
         if self._stalls and self._stalls > sum(map(len, self._unapplied())) // LOST_BYTES:
             self._stalls = 0
             self.resend()
@@ -120,19 +124,19 @@ class Forwarder:
     # --- the leader's side ----------------------------------------------------------------------
 
     def on_forward(self, peer: NodeId, message: Forward) -> None:
-        """Commands from another node's gateway."""
+        """Propose a peer's commands, or tell the peer that they were refused."""
         self._driver.outbox.forwarded(peer)
         if not self._driver.propose(message.commands):
             self._driver.post(peer, ForwardRefused(self._driver.raft.term))
 
     def on_refused(self, peer: NodeId) -> None:
-        """The peer could not propose what was sent."""
+        """Schedule a resend if the peer that refused the commands is still the known leader."""
         if peer == self._driver.raft.leader:
             self.resend_later()
 
 
 def _parts(commands: list[bytes]) -> Iterable[list[bytes]]:
-    """Cut a batch into messages of bounded size."""
+    """Split a batch into messages of bounded size."""
     part: list[bytes] = []
     size = 0
     for command in commands:

@@ -37,7 +37,7 @@ class _Drop(NamedTuple):
 
 
 class HistoryDropper:
-    """Proposes the command until the applied history shows its effect. Repeating it is harmless."""
+    """Proposes the idempotent ``drop_history`` command until the applied state shows its effect."""
 
     def __init__(
         self, store: MemberStore, forwarder: Forwarder, spaces: SpaceTracker, clock: Clock
@@ -55,8 +55,11 @@ class HistoryDropper:
         done: Callable[[list[int] | CoordError], None],
         cause: str = "an operator requested it",
     ) -> None:
-        """Drop the history of revisions up to ``through``, and give ``done`` the newest revision
-        that has none. Raises BadArgumentsError or UnimplementedError."""
+        """Drop the history up to revision ``through``.
+
+        ``done`` receives the newest revision without history, or an error after a timeout. Raises
+        BadArgumentsError or UnimplementedError.
+        """
         machine = self._store.machine
         if machine.feature_level < HISTORY_DROP_LEVEL:
             raise UnimplementedError(
@@ -90,7 +93,8 @@ class HistoryDropper:
             self._propose(max([each.through for each in self._drops]))
 
     def _propose(self, through: int) -> None:
-        # Only complete blocks can be dropped, so further copies fill up the last one.
+        # Only complete journal blocks can be dropped. Extra copies of the command fill the block
+        # that contains ``through``.
         missing = block_end(block_of(through)) - self._store.machine.applied_index
         for _ in range(1 + max(0, missing)):
             self._forwarder.forward(commands.drop_history(through))

@@ -22,31 +22,31 @@ if TYPE_CHECKING:
 REAP_BATCH: Final = 128
 """The most znodes that are deleted at a time. The next batch follows two ticks later."""
 UNFLUSHED_CHECKS_MAX: Final = 60
-"""Under a light load, the tree is flushed after so many checks. There is one each second."""
+"""Under a light load, the tree is flushed after this many checks, which run once a second."""
 
 
 class Housekeeping:
-    """Runs on every node (snapshots, cuts) and on the leader (reaping)."""
+    """Periodic maintenance. Every server snapshots and compacts, but only the leader reaps."""
 
     def __init__(self, driver: Driver, store: MemberStore, log_writer: LogWriter) -> None:
         self._driver = driver
         self._store = store
         self._log_writer = log_writer
         self._reaped: set[tuple[str, int, int]] = set()
-        """Proposed in the term ``_reaped_in``; another leader may have dropped it since."""
+        """The deletions proposed in term ``_reaped_in``. They may be lost when the term changes."""
         self._reaped_in = 0
         self._lock_paths = LockPathSweeper()
         self._is_settling = False
         self.has_more_to_reap = False
-        """The last look found as many as it takes on: look again soon."""
+        """Whether the last ``reap`` left work unfinished, and should be repeated soon."""
         self._flushes = self._applied = 0
-        """Of the machine, at the last check."""
+        """The state machine's flush count and applied index at the previous check."""
         self._unflushed_checks = 0
         self._awaits_flush = False
         self.snapshots_taken = 0
         self.last_error: str | None = None
         self.on_snapshot_refused: Callable[[SnapshotMeta], None] = lambda _meta: None
-        """Has the file looked at that a follower could not use."""
+        """Starts the verification of a snapshot that a follower could not use."""
 
     def check(self) -> None:
         """Flush the tree if writes have stopped or have waited long. Take a snapshot if the log
@@ -68,7 +68,10 @@ class Housekeeping:
             self.take_snapshot(lambda _outcome: None)
 
     def take_snapshot(self, on_done: Callable[[SnapshotMeta | BaseException], None]) -> bool:
-        """Start one; False if one is running. ``on_done`` gets the snapshot or the reason."""
+        """Start a snapshot and pass it, or the error, to ``on_done``.
+
+        Returns False, without calling ``on_done``, if a snapshot is already in progress.
+        """
         if self._awaits_flush or self._store.snapshots.is_busy:
             return False
         self._awaits_flush = True
@@ -79,7 +82,7 @@ class Housekeeping:
     def _take(self, on_done: Callable[[SnapshotMeta | BaseException], None], index: int) -> None:
         def done(outcome: SnapshotMeta | BaseException) -> None:
             if isinstance(outcome, CorruptionError):
-                # A copy of the tree that does not pass its check is a tree that would not either.
+                # The snapshot is a copy of the tree, so the tree is considered corrupt too.
                 self._driver.fail(outcome)
             elif isinstance(outcome, BaseException):
                 self.last_error = str(outcome)
@@ -93,21 +96,24 @@ class Housekeeping:
             on_done(outcome)
 
         self._awaits_flush = False
-        # After a flush in steps, the file is copied without what has been applied meanwhile.
+        # If the tree's file already covers ``index``, later changes need not be flushed first.
         if not self._store.snapshots.take(done, flush=self._store.tree.flushed_index < index):
             on_done(StorageError("a snapshot from the leader is being installed"))
 
     def compact_log(self) -> None:
-        """Drop what a verified snapshot covers and no follower is being sent."""
+        """Remove the entries that a verified snapshot covers and that need not be retained."""
         first = self._store.compaction_limit()
         if first <= self._store.log.first_index():
             return
-        self._driver.raft.compacted(first)  # From here on the core reads nothing below.
+        # Raft must stop reading the entries before they are deleted.
+        self._driver.raft.compacted(first)
         self._write(LogWrite(compact_before=first))
 
     def settle(self) -> bool:
-        """Once the others know this node for good it is nobody's guest any more; True if that
-        happens now."""
+        """Clear the log's ``guest`` flag once a committed membership lists this server.
+
+        Returns True only from the call that starts the write.
+        """
         is_due = self._store.log.is_guest and not self._is_settling
         if not is_due or not self._driver.raft.is_settled:
             return False
@@ -118,13 +124,17 @@ class Housekeeping:
     def _write(self, write: LogWrite) -> None:
         def done(error: BaseException | None) -> None:
             if error is not None and not self._driver.stopped:
-                # Every later write fails as well. Not even a heartbeat may leave until one does.
+                # Every later write would fail too. Stop now, instead of sending heartbeats until
+                # the next write reveals the failure.
                 self._driver.fail(error)
 
         self._log_writer.submit(write, done)
 
     def reap(self, reader: TreeReader) -> None:
-        """Propose the delete of expired TTL nodes and emptied containers; apply re-checks."""
+        """On the leader, propose deleting expired TTL znodes, empty containers and idle lock paths.
+
+        Apply checks the conditions again, because a znode may change before its deletion commits.
+        """
         self.has_more_to_reap = False
         if not self._driver.accepts_proposals:
             return

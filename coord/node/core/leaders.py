@@ -22,18 +22,19 @@ LINK_LOST: Final = "link lost"
 SUPERSEDED: Final = "superseded"
 SILENCE: Final = "silent or handed over"
 REASONS: Final = (HANDED_OVER, LINK_LOST, SILENCE, SUPERSEDED, START)
-"""The first that a node tells is the most it could know: members that saw the same change differ.
+"""The causes of a leader change. If servers report different ones, the earliest here is preferred.
 
-handed over: this node led and gave leadership away. link lost: the connection to the leader ended.
-silent or handed over: the leader was not heard for an election timeout, or gave leadership to
-another.
-superseded: this node led, and another was elected. start: the first leader that was heard of.
+- HANDED_OVER: this server was the leader and transferred leadership.
+- LINK_LOST: the connection to the leader closed.
+- SILENCE: the leader was silent for an election timeout, or transferred leadership.
+- SUPERSEDED: this server was the leader, and another was elected.
+- START: this is the first leader that this process has seen.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """A leader of a term, since when it was known here, and why it was not the one before."""
+    """A term's leader, when this server learned of it, and why the previous leader was lost."""
 
     term: int
     leader: int
@@ -42,7 +43,11 @@ class Leadership:
 
 
 class LeaderHistory:
-    """The last ``KEPT`` leaders, oldest first. ``elections``: since the start, by reason."""
+    """The recent leaders as seen by this server.
+
+    ``kept`` holds the last ``KEPT`` of them, oldest first. ``elections`` counts the changes since
+    this process started, by reason.
+    """
 
     def __init__(self, own_id: NodeId, clock: Clock, is_linked: Callable[[NodeId], bool]) -> None:
         self._own_id = own_id
@@ -50,23 +55,23 @@ class LeaderHistory:
         self._is_linked = is_linked
         self._handed_over: Term | None = None
         self._reason = ""
-        """Why the last leader was lost, until another is known."""
+        """Why the last leader was lost. Empty once the next leader is known."""
         self._last: tuple[Term, NodeId] | None = None
         self.kept: deque[Leadership] = deque(maxlen=KEPT)
         self.elections: Counter[str] = Counter()
         self.on_change: Callable[[], None] = lambda: None
-        """Told when ``kept`` has grown."""
+        """Called after an entry is added to ``kept``."""
 
     def recall(self, known: Iterable[Leadership]) -> None:
-        """What was known before this node was started again, oldest first. Before any change."""
+        """Load the leaders from before a restart, oldest first. Call this before ``changed``."""
         self.kept.extend(known)
 
     def handing_over(self, term: Term) -> None:
-        """This node leads in ``term`` and has asked another to take over."""
+        """Record that this server, as the leader of ``term``, has started a leadership transfer."""
         self._handed_over = term
 
     def changed(self, term: Term, leader: NodeId) -> None:
-        """Term or leader is another one; ``leader`` NO_NODE: none is known."""
+        """Record a change of term or leader. ``leader`` is NO_NODE if none is known."""
         if leader == NO_NODE:
             self._reason = self._reason or self._why()
         elif (term, leader) != self._last:
@@ -78,7 +83,7 @@ class LeaderHistory:
     def _keep(self, new: Leadership) -> None:
         last = self.kept[-1] if self.kept else None
         if last is not None and (last.term, last.leader) == (new.term, new.leader):
-            return  # It still leads: only this node was started again.
+            return  # This server restarted, but the leader has not changed.
         self.kept.append(new)
         self.on_change()
 

@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 IDLE_MS: Final = 30_000
-"""The least time between scans."""
+"""The minimum time between the starts of two scans."""
 SCAN_BATCH: Final = 500
 BATCH_ACL_BYTES: Final = 4 * STEP_BYTES
-"""A batch ends with the path at which its long ACLs reach this size."""
+"""A batch ends once the long ACLs that it has examined add up to this size."""
 ACL_BYTES_MAX: Final = 8 * STEP_BYTES
 """A path with a longer ACL is kept, because deleting or restoring it copies the ACL in one step."""
 _RESTORED_DEPTH_MAX: Final = 16
@@ -99,7 +99,7 @@ class LockPathSweeper:
 
 
 def is_old_contender(create: rq.Create) -> bool:
-    """Whether a 0.1.0 client contends for a lock. Later ones do that in a transaction."""
+    """Whether this is a 0.1.0 client's lock request. Later clients use a transaction."""
     is_named = create.path.endswith(_CONTENDER_SUFFIX)
     return is_named and create.mode == CreateMode.EPHEMERAL_SEQUENTIAL
 

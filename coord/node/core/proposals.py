@@ -10,11 +10,11 @@ PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
 PROPOSAL_BYTES_MAX: Final = 7 * NODE_BYTES_IN_FLIGHT_MAX
 """Past either limit, new commands are dropped and their gateways send them again."""
 PROPOSAL_BATCH_BYTES_MAX: Final = 3 * MIB // 2
-"""Proposed in one flush, which copies them for the log and for each peer."""
+"""The limit on one batch, which the driver's flush copies for the log and for each peer."""
 
 
 class Proposals:
-    """Commands enter the log in the order of their arrival."""
+    """A bounded queue from which commands enter the log in the order of their arrival."""
 
     def __init__(self) -> None:
         self.commands: list[bytes] = []

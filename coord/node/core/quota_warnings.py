@@ -12,23 +12,26 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SILENCE_MS: Final = 60_000
-"""A subtree is named at most this often."""
+"""The minimum time between two warnings about the same subtree."""
 NAMED_MAX: Final = 1_000
-"""Subtrees remembered; more of them at once are counted and not named."""
+"""The most subtrees that are logged within SILENCE_MS. Further ones are only counted."""
 
 
 class QuotaWarnings:
-    """``count``: batches of entries, times subtrees, that passed a limit while this node led."""
+    """Logs and counts exceeded quotas while this server is the leader.
+
+    ``count`` grows by one for each subtree that an applied batch reports as over its quota.
+    """
 
     def __init__(self, clock: Clock, is_leader: Callable[[], bool]) -> None:
         self._clock = clock
         self._is_leader = is_leader
         self._named: dict[str, int] = {}
-        """When each was named last, oldest first."""
+        """The time of the last warning for each path, oldest first."""
         self.count = 0
 
     def note(self, over_quota: dict[str, str]) -> None:
-        """An applied batch's subtrees past a limit, with what there is to say of each."""
+        """Handle an applied batch's exceeded quotas, given as a message for each subtree's path."""
         if not self._is_leader():
             return
         self.count += len(over_quota)

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from coord.raft import MembershipChange
 
 AWAITED: Final = Incarnation(0)
+"""The incarnation of a member that was added before its server started."""
 ADDRESS_CHARS_MAX: Final = 260
 """The longest host name and a port."""
 MEMBERSHIP_BYTES_MAX: Final = (HELLO_BYTES_MAX - 4_096) // 2
@@ -38,7 +39,7 @@ MEMBERSHIP_BYTES_MAX: Final = (HELLO_BYTES_MAX - 4_096) // 2
 
 
 class Addresses(NamedTuple):
-    """What a reconfig request says about a server."""
+    """A server's addresses as given in a reconfig request."""
 
     peer: str
     client: str
@@ -46,22 +47,22 @@ class Addresses(NamedTuple):
 
 
 class MembershipManager:
-    """Decides the next membership change; the Raft core decides whether it may happen now."""
+    """Chooses the next membership change. Raft decides whether it can be made now."""
 
     def __init__(self, driver: Driver, own_id: NodeId) -> None:
         self._driver = driver
         self._own_id = own_id
         self._candidates: dict[NodeId, Member] = {}
-        """Nodes whose links are up and who are free to join."""
+        """Connected servers that could be added, or that could replace a wiped member."""
         self._shown: dict[NodeId, Member] = {}
-        """What this node, and those whose links are up, say of themselves."""
+        """The incarnation and addresses that this server and each connected peer advertise."""
         self._observers: dict[NodeId, bool] = {}
-        """Peers that ask to be observers, and whether they have chosen this cluster yet."""
+        """The peers that ask to be observers, and whether each has adopted a cluster id yet."""
         self._requests: list[tuple[MembershipChange, Callable[[CoordError | None], None]]] = []
         """Operators' changes whose outcome has not been reported yet."""
 
     def shown(self, node: NodeId, hello: dict[str, Any]) -> Member:
-        """What a node says of itself, as a learner. Its addresses count if it is a member."""
+        """Record what a server advertises in its hello, and return it as a learner."""
         member = self._shown[node] = Member(
             node,
             Incarnation(hello["incarnation"]),
@@ -74,8 +75,11 @@ class MembershipManager:
         return member
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer's hello; remembers it if it may be given a role: who has been a member for good
-        and is none any more was replaced or removed."""
+        """Record a peer's hello, and decide whether the peer is a candidate for membership.
+
+        Only a peer whose hello says ``empty`` qualifies. Any other has been a member before, so if
+        the membership does not list it, it was removed or replaced and must not be added again.
+        """
         member = self.shown(peer, hello)
         self._observers.pop(peer, None)
         if hello.get("observer"):
@@ -90,14 +94,14 @@ class MembershipManager:
             self._candidates[peer] = member
 
     def lost(self, peer: NodeId) -> None:
-        """Its link has ended. Whoever has that id next may be somebody else."""
+        """Forget a disconnected peer. Its id may reconnect with another incarnation."""
         self._candidates.pop(peer, None)
         self._shown.pop(peer, None)
         self._observers.pop(peer, None)
 
     @property
     def candidates(self) -> list[Member]:
-        """Nodes that could be added."""
+        """The servers that could be added, sorted by id."""
         return [self._candidates[peer] for peer in sorted(self._candidates)]
 
     def _find(self, peer: NodeId) -> Member | None:
@@ -114,12 +118,15 @@ class MembershipManager:
             try:
                 self._driver.raft.propose_membership(change)
             except RaftRefusal:
-                return  # Another change is under way; the next upkeep looks again.
+                return  # Raft cannot make the change now. The next upkeep tries again.
             self._driver.wake()
 
     def _next_change(self) -> Membership | None:
-        """A wiped member's new incarnation takes over its id in one change; the role JOINING is
-        durable in it, so that any later leader promotes it when it has caught up."""
+        """The next automatic change: replace a wiped member, update addresses, or add an observer.
+
+        A wiped voter's new incarnation takes over its id as a JOINING learner. That role is stored
+        in the log, so any later leader promotes it once it has caught up.
+        """
         membership = self._driver.raft.membership
         for peer, candidate in sorted(self._candidates.items()):
             known = self._find(peer)
@@ -130,7 +137,7 @@ class MembershipManager:
         return self._moved() or self._with_observer()
 
     def _with_observer(self) -> Membership | None:
-        """With one of the servers that ask to be observers."""
+        """The membership with one more server that asks to be an observer, or None."""
         for peer, candidate in sorted(self._candidates.items()):
             if self._observers.get(peer) and self._find(peer) is None:
                 change = _with(self._driver.raft.membership, self._at_level(candidate))
@@ -139,14 +146,14 @@ class MembershipManager:
         return None
 
     def _at_level(self, member: Member) -> Member:
-        """Without the fields that a member of an older release could not decode."""
+        """The member without the fields that the cluster's feature level does not allow yet."""
         plain = replace(member, publish_client=True, election_port=0)
         if plain == member or self._driver.store.machine.feature_level >= PUBLISHING_LEVEL:
             return member
         return plain
 
     def _moved(self) -> Membership | None:
-        """With the addresses that one of the members has now."""
+        """The membership with one member's newly advertised addresses, or None if none has any."""
         membership = self._driver.raft.membership
         for known in membership.members:
             shown = self._shown.get(known.id)
@@ -160,7 +167,7 @@ class MembershipManager:
                     return _with(membership, found)
         return None
 
-    # --- what an operator asks for --------------------------------------------------------------
+    # --- operator requests ----------------------------------------------------------------------
 
     def change(self, action: str, node: int) -> Membership:
         """The membership after ``action`` (add, promote, demote, remove) of ``node``.
@@ -201,7 +208,7 @@ class MembershipManager:
         return after
 
     def _introduced(self, peer: NodeId) -> Member | None:
-        """The candidate. Raises MembershipError if nobody could send it the log."""
+        """The candidate with this id. Raises MembershipError if its peer address is a wildcard."""
         candidate = self._candidates.get(peer)
         if candidate is not None and is_everywhere(candidate.peer):
             raise MembershipError(
@@ -217,11 +224,13 @@ class MembershipManager:
         keep: bool,
         addresses: dict[int, Addresses] | None = None,
     ) -> Membership:
-        """The membership after some leave and others join as voters (True) or observers. Members
-        that are not named stay if ``keep`` is true.
+        """The membership that results from a reconfig request.
 
-        ``addresses``: of joining servers, used for those that are not running yet.
-        Raises BadArgumentsError, or MembershipError if it is not possible now.
+        ``joining`` maps server ids to True for a voter and False for an observer. Members that are
+        not named stay if ``keep`` is true. ``addresses`` is used for joining servers that are not
+        running yet.
+
+        Raises BadArgumentsError, or MembershipError if the change is not possible now.
         """
         before = self._driver.raft.membership
         known = {int(member.id): member for member in before.members}
@@ -237,7 +246,7 @@ class MembershipManager:
     def _joined(
         self, node: int, known: Member | None, addresses: Addresses | None, *, votes: bool
     ) -> Member:
-        """The member as it then is; one that is to vote does so once it has caught up."""
+        """The member in its requested role. A future voter is JOINING until it has caught up."""
         if known is None:
             candidate = self._introduced(NodeId(node)) or self._placeholder(node, addresses)
             return replace(candidate, role=MemberRole.JOINING) if votes else candidate
@@ -250,7 +259,11 @@ class MembershipManager:
         return replace(known, role=MemberRole.VOTER if is_ready else MemberRole.JOINING)
 
     def _placeholder(self, node: int, addresses: Addresses | None) -> Member:
-        """Without its election port, one wildcard address would empty /zookeeper/config."""
+        """The member for a server that has not started yet.
+
+        A wildcard address is refused if the feature level cannot store the election port, because
+        /zookeeper/config would then be empty.
+        """
         member = self._at_level(_awaited(node, addresses))
         if not member.election_port and not (can_dial(member.peer) and can_dial(member.client)):
             raise BadArgumentsError(
@@ -294,7 +307,8 @@ class MembershipManager:
         for member in change.members:
             candidate = self._candidates.get(member.id)
             if candidate is not None and candidate.incarnation == member.incarnation:
-                del self._candidates[member.id]  # others with a member's id replace it later
+                # A candidate with another incarnation stays, and replaces this member later.
+                del self._candidates[member.id]
 
 
 def _error(refusal: RaftRefusal) -> CoordError:
@@ -316,7 +330,7 @@ def _awaited(node: int, addresses: Addresses | None) -> Member:
 
 
 def tolerance(membership: Membership) -> tuple[int, int, int]:
-    """(voters, majority, how many may fail)."""
+    """The number of voters, the size of a majority, and the number of voters that may fail."""
     voters = sum(member.role is MemberRole.VOTER for member in membership.members)
     majority = voters // 2 + 1
     return voters, majority, voters - majority
@@ -327,7 +341,7 @@ def _addresses(member: Member) -> tuple[str, str, str, bool]:
 
 
 def _found_at(known: Member, shown: Member) -> Member:
-    """``known`` where it says that it is; what nobody could dial says nothing."""
+    """``known`` with the addresses that ``shown`` advertises, except any that cannot be dialed."""
 
     def newer(shown: str, known: str) -> str:
         return shown if can_dial(shown) else known

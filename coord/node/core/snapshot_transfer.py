@@ -55,7 +55,7 @@ class SnapshotTransfer:
         self._stopped = True
 
     def with_data(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """A snapshot message with its bytes, or None if the file is gone."""
+        """The message with its chunk read from the snapshot file, or None if the file is gone."""
         data = self._store.snapshots.read_chunk(message.meta.checksum, message.offset, message.size)
         if data is None:
             self.raft.snapshot_unavailable(message.to)
@@ -67,16 +67,17 @@ class SnapshotTransfer:
         """Store a chunk. After the last one the snapshot is due for installation."""
         if self._installing or self._install_due is not None:
             return
-        self._wake()  # Raft answers the leader, whatever the outcome.
+        self._wake()  # The report to Raft below may produce output.
         try:
             held = self._store.snapshots.receive_chunk(chunk.meta, chunk.offset, chunk.data)
         except StorageError:
-            # Unanswered, the leader offers it again after a pause; there may be room then.
+            # The leader gets no answer and retries after a pause, when there may be space.
             self.raft.chunk_dropped(chunk.meta.checksum)
             return
         self.raft.chunk_stored(chunk.meta.checksum, held)
-        # Before the leader has said that this is all, the core goes on taking entries, which an
-        # installation would lose: a file may be whole from an earlier transfer.
+        # The file may already be complete from an earlier transfer, but installation must wait for
+        # a chunk marked ``done``. Until then Raft accepts entries, which the installation would
+        # lose.
         if chunk.done and held >= chunk.meta.length:
             self._install_due = chunk.meta
 

@@ -19,13 +19,14 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 HISTORY_KEPT_BYTES: Final = 1 * MIB
-"""So little history is not worth dropping. Each drop also adds history of its own."""
+"""History up to this size is not worth dropping, since each drop adds history of its own."""
 
 
 class SpaceTracker:
-    """What this node knows of its own disk and, while it leads, of the others'.
+    """The state of this server's disk and, on the leader, of the other servers' disks.
 
-    The quota is no part of it: it is used up on every member at once.
+    The reports exclude the storage quota, because all members store the same data and reach it
+    together.
     """
 
     def __init__(
@@ -48,7 +49,7 @@ class SpaceTracker:
 
     @property
     def has_space(self) -> bool:
-        """This node's disk has."""
+        """Whether this server's disk has enough free space."""
         return not self._store.space.disk_is_short
 
     @property
@@ -80,21 +81,23 @@ class SpaceTracker:
         return space.would_allow_writes_without(droppable)
 
     def told(self, peer: NodeId, *, has_space: bool, fits_without_history: bool) -> None:
-        """What another member says of its disk."""
+        """Record a member's report about its disk."""
         self._told[peer] = has_space
         self._fit_without_history[peer] = fits_without_history
 
     def on_leadership(self) -> None:
-        """What was told to an earlier leader may be long ago."""
+        """Discard the reports after a leader change, because they may be out of date."""
         self._told.clear()
         self._fit_without_history.clear()
 
     def is_enough(self) -> bool:
-        """A majority of the voters would be left if those without space ended, as they would: one
-        full disk does not stop a cluster that can do without it. Asked while this node leads.
+        """On the leader, whether the reachable voters with free space are a majority.
 
-        A new leader has no reports yet. It keeps its predecessor's result for the silent servers,
-        or a full cluster would accept writes after every election.
+        Servers without space may fail if writes continue, but the cluster can do without a
+        minority.
+
+        A new leader has no reports yet. It assumes its predecessor's result for the servers that
+        have not reported, or a full cluster would accept writes after every election.
         """
         return self._is_enough(if_silent=self.cluster_has_space)
 
@@ -120,6 +123,6 @@ class SpaceTracker:
         return sum(map(counts, up)) >= majority
 
     def unfit(self) -> set[NodeId]:
-        """Members that have not said that they have space: they would lead no better."""
+        """The members that have not reported free space, and so should not take over as leader."""
         members = self._raft.membership.members
         return {member.id for member in members if not self._told.get(member.id)}
