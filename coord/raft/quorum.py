@@ -1,4 +1,4 @@
-"""Majority arithmetic for simple and joint configurations."""
+"""Majority and joint-majority arithmetic for elections, commits and reads."""
 
 from __future__ import annotations
 

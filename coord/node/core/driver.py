@@ -279,8 +279,8 @@ class Driver:
         if self.stopped:
             return
         if error is not None:
-            # After EIO, ENOSPC or a short write, the disk's contents are unknown, so nothing more
-            # may be acknowledged (docs/internals/storage.md).
+            # EIO, ENOSPC or a short write leaves the disk's contents unknown, so nothing more may
+            # be acknowledged (docs/internals/storage.md).
             self.fail(error)
             return
         self._release()
