@@ -1,7 +1,8 @@
 """Decides whether a server with an empty data directory bootstraps a cluster, joins one or waits.
 
 A cluster is bootstrapped only when all initial members are reachable and empty. A server that
-already belongs to a cluster prevents a second bootstrap.
+already belongs to a cluster prevents a second bootstrap. Otherwise, wiped servers could form a new,
+empty cluster beside the existing one, and both would accept writes and grant the same locks.
 
 Each initial member decides independently from the others' hellos, and all reach the same result:
 the first membership is the configured one plus each member's incarnation, and the cluster id is its
@@ -11,7 +12,8 @@ the same incarnation. Any other empty server waits for the leader to add it as a
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored. Those servers dial the initial members, so an empty server listens for a discovery period
-first. It never bootstraps after hearing of a cluster, or if it is join-only or an observer.
+first. It never bootstraps after a server of a cluster has contacted it, or if it is join-only or an
+observer.
 
 ``decide`` is pure; ``Bootstrapper`` collects the hellos.
 """
@@ -35,7 +37,7 @@ CLUSTER_ID_BYTES: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class InitialMember:
-    """One founder as configured; addresses are "host:port" as the others should dial them."""
+    """An initial member as configured. Addresses are "host:port", as others should dial them."""
 
     id: NodeId
     peer: str
@@ -45,7 +47,7 @@ class InitialMember:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Not yet. ``alarm``: waiting alone will not help, somebody must act."""
+    """The decision to keep waiting. ``alarm`` is set if an operator must intervene."""
 
     reason: str
     alarm: bool = False
@@ -53,7 +55,7 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
-    """Start the cluster with this first membership."""
+    """The decision to bootstrap the cluster with this first membership."""
 
     cluster_id: bytes
     membership: Membership
@@ -61,7 +63,7 @@ class NewCluster:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """The cluster exists: wait for its leader as somebody it does not know yet."""
+    """The decision to join an existing cluster, whose leader must first add this server."""
 
     cluster_id: bytes
 
@@ -73,7 +75,7 @@ _OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an exi
 
 
 def digest_of(initial: Sequence[InitialMember]) -> bytes:
-    """Fingerprint of the configured members: initial members with different ones must not found."""
+    """A hash of the configured initial members. All of them must have the same to bootstrap."""
     plain = [(m.id, m.peer, m.client, m.http) for m in sorted(initial, key=lambda m: m.id)]
     return hashlib.blake2b(msgpack.packb(plain), digest_size=CLUSTER_ID_BYTES).digest()
 
@@ -91,9 +93,15 @@ def decide(
     discovering: bool = False,
     veto: Wait | None = None,
 ) -> Decision:
-    """What an empty node does, given the hellos of the peers whose links are up.
+    """Decide what an empty server does, given the hellos of its connected peers.
 
-    ``discovering``: not every peer has had time to connect. ``veto``: why it must not bootstrap.
+    If a configured initial member belongs to a cluster, this server follows it at once. Any other
+    server of a cluster may be a leftover from a cluster that has lost its majority. It is followed
+    only after discovery, and only if its cluster can admit this server, but it always prevents a
+    bootstrap.
+
+    ``discovering`` means that some peers may not have had time to connect. ``veto`` is a reason why
+    this server must not bootstrap.
     """
     assert own.empty, "only an empty node may be given a cluster"
     configured = {member.id for member in initial}
@@ -112,8 +120,8 @@ def decide(
 
 
 def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
-    """Whether the sender's cluster lists this id and a majority of its voters are connected. It
-    can then admit this server, even if every other initial member has been removed."""
+    """Whether the sender's cluster lists this id and a majority of its voters are connected. That
+    cluster can then admit this server, even if every other initial member has been removed."""
     voters = Membership(hello.membership.voters)
     connected = sum(
         peer.cluster_id == hello.cluster_id and peer.is_listed_in(voters) for peer in seen.values()
@@ -122,13 +130,17 @@ def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
 
 
 def _invites(hello: Hello, own: Hello) -> bool:
-    """Only a restored server dials a non-member. A server that still lists this id may be a
-    survivor of a cluster that has lost its majority, which could never admit this server."""
+    """Whether the sender is a restored server that invites this one to join.
+
+    Only a restored server dials a non-member. A server that still lists this id may be a survivor
+    of a cluster that has lost its majority, which could never admit this server.
+    """
     return not hello.empty and hello.membership.find(own.node_id) is None
 
 
 def _vetoed_by(hello: Hello) -> Wait:
-    """Not an alarm: in a healthy cluster, a server added later may just be the first to connect."""
+    """Wait because the sender belongs to a cluster. This raises no alarm, because in a healthy
+    cluster a server that was added later may simply be the first to connect."""
     return Wait(
         f"not bootstrapping: server {hello.node_id} of cluster {hello.cluster_id.hex()} has"
         " contacted this server. Start the restored server, or name a running member in"
@@ -158,7 +170,8 @@ def _bootstrap(
 def _new_cluster(
     initial_members: Mapping[NodeId, Hello], initial: Sequence[InitialMember]
 ) -> NewCluster:
-    # An older release ignores publish_client, and all must compute the same membership.
+    # Older releases ignore publish_client, and all initial members must compute the same
+    # membership, so the setting counts only if all of them support it.
     has_older = any(
         initial_members[member.id].feature_level < PUBLISHING_LEVEL for member in initial
     )
@@ -179,7 +192,13 @@ def _new_cluster(
 
 
 def _follow(own: Hello, seen: Mapping[NodeId, Hello]) -> Decision:
-    """Peers have a cluster: it was founded with this very directory, or it is to be joined."""
+    """Decide how to enter the cluster to which the peers in ``seen`` belong.
+
+    A membership that hashes to the cluster id is the cluster's first. If it lists this incarnation,
+    the others bootstrapped with this data directory, and this server completes the same bootstrap.
+    Otherwise it joins as a new member. A wiped server has forgotten its votes and acknowledgements,
+    so it must not resume as the voter that it was.
+    """
     ids = {hello.cluster_id for hello in seen.values()}
     if len(ids) > 1:
         named = ", ".join(f"server {peer} {seen[peer].cluster_id.hex()}" for peer in sorted(seen))
@@ -197,11 +216,12 @@ def _servers(peers: Sequence[NodeId]) -> str:
 
 
 class Bootstrapper:
-    """Hears the hellos on behalf of an empty node until it has its cluster (a PeerHandler).
+    """The ``PeerHandler`` of an empty server. It collects hellos until ``decide`` gives a cluster.
 
-    ``on_decided`` is called once, with Found or Join, from within the call that completed the
-    picture; ``on_waiting`` whenever the reason to wait changes; ``introduce`` with the hello that
-    peers are to see meanwhile. If ``discovering``, the caller must call ``end_discovery`` later.
+    ``on_decided`` is called once, synchronously, from the call that made the decision possible.
+    ``on_waiting`` is called whenever the reason to wait changes, and ``introduce`` whenever the
+    hello that peers should see changes. If ``discovering`` is set, the caller must call
+    ``end_discovery`` later.
     """
 
     def __init__(
@@ -228,29 +248,28 @@ class Bootstrapper:
         self._decided = False
 
     def start(self) -> None:
-        """Decide at once if nobody else is needed (a cluster of one)."""
+        """Evaluate the initial state, which can already decide for a cluster of one server."""
         self._consider()
 
     def end_discovery(self) -> None:
-        """Every running server that knows this address has had time to connect."""
+        """Call this once every running server that knows this address has had time to connect."""
         self._discovering = False
         self._consider()
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer has introduced itself, or has something new to say."""
         heard = self._hellos[peer] = Hello(**hello)
         if heard.cluster_id and self._veto is None:
-            # Outlasts the link: stopping a survivor must not trigger a bootstrap.
+            # The veto outlasts the link, so that stopping a survivor cannot trigger a bootstrap.
             self._veto = _vetoed_by(heard)
         self._consider()
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """What a lost peer said no longer counts: it may come back as somebody else."""
+        """Forget the peer's hello, because it may return with another data directory."""
         self._hellos.pop(peer, None)
         self._consider()
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
-        """Nothing can be taken before there is a cluster; senders repeat themselves."""
+        """Drop the messages. This server has no cluster yet, and the senders will retry."""
 
     def _consider(self) -> None:
         if self._decided:
@@ -268,7 +287,11 @@ class Bootstrapper:
         self._on_decided(decision)
 
     def _show_consent(self) -> None:
-        """Without this the other initial members would bootstrap, counting this server in."""
+        """Leave ``initial`` out of the hello while this server does not agree to a bootstrap.
+
+        Each initial member decides alone. If the others saw a matching digest, they would bootstrap
+        with this server as a voter, although it is still discovering or has a veto.
+        """
         objects = self._discovering or self._veto is not None
         hello = replace(self._own, initial=b"") if objects else self._own
         if hello != self._shown:
@@ -277,7 +300,7 @@ class Bootstrapper:
 
 
 def hello_after(own: Hello, decision: NewCluster | Join) -> Hello:
-    """How the node introduces itself once decided."""
+    """The hello that this server sends after the decision."""
     if isinstance(decision, Join):
         return replace(own, cluster_id=decision.cluster_id)
     return replace(own, cluster_id=decision.cluster_id, membership=decision.membership, empty=False)

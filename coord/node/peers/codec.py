@@ -1,9 +1,9 @@
 """Encodes and decodes the frames that servers exchange. No I/O.
 
-A frame is ``u32 big-endian length ‖ msgpack``. The body is an array of messages, each
-``[tag, *fields]`` (tags 1–99 Raft's, 100 and above the node's own), or a map: a control message,
-which is a hello, a refusal, a probe or the answer to a probe. This version sends one message per
-frame, so that a large batch on a slow link shows the sender to be alive before all of it arrives.
+A frame is ``u32 big-endian length ‖ msgpack``. The body is an array of messages, each ``[tag,
+*fields]``, or a map that holds a control message (``link`` lists them). Tags 1–99 are Raft's, and
+the rest are defined in ``messages``. This version sends one message per frame, so that the receiver
+of a large batch on a slow link sees that the sender is alive before all of it arrives.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from coord.node.peers import messages as peer_messages
 from coord.raft import MESSAGE_TYPES, wire
 
 NODE_TAG_MIN: Final = 100
-"""Tags from here on belong to ``peer_messages``, those below to ``coord.raft.wire``."""
+"""The lowest tag of ``peer_messages``. Lower tags belong to ``coord.raft.wire``."""
 HEADER: Final = struct.Struct(">I")
 
 Control = dict[str, Any]
@@ -39,7 +39,7 @@ assert all(tag >= NODE_TAG_MIN for tag in peer_messages.PEER_TYPES)
 def encode_batch(messages: Sequence[Any]) -> bytes:
     """The frames of a batch, for one socket write.
 
-    Raises ValueError if a message exceeds PEER_FRAME_BYTES_MAX: its producer broke its own bound.
+    Raises ValueError if a message exceeds PEER_FRAME_BYTES_MAX. Producers must stay below that.
     """
     pieces: list[bytes] = []
     for message in messages:
@@ -51,7 +51,6 @@ def encode_batch(messages: Sequence[Any]) -> bytes:
 
 
 def encode_control(control: Control) -> bytes:
-    """A control frame."""
     body: bytes = _pack(control)
     assert len(body) <= PEER_FRAME_BYTES_MAX
     return HEADER.pack(len(body)) + body
@@ -83,20 +82,20 @@ def _from_wire(fields: Any) -> Any:
 
 
 class FrameSplitter:
-    """Cuts a byte stream into frame bodies; keeps what is incomplete.
+    """Splits a byte stream into frame bodies, and buffers an incomplete frame.
 
-    Invariant: fewer than ``bytes_max`` + one read are ever buffered, and a partial frame's bytes
-    are joined once, when it is complete (a large frame arrives in hundreds of reads).
+    Invariant: fewer than ``bytes_max`` + one read are ever buffered. The chunks of a frame are
+    joined only once it is complete, because a large frame arrives in hundreds of reads.
     """
 
     __slots__ = ("_chunks", "_missing", "bytes_max")
 
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
-        """Raised once the peer has introduced itself."""
+        """The largest frame allowed. The link increases it after the handshake."""
         self._chunks: list[bytes] = []
         self._missing = 0
-        """Bytes that must arrive before the first kept frame, or its header, is whole."""
+        """The number of bytes still needed to complete the buffered frame, or its header."""
 
     def feed(self, data: bytes) -> list[memoryview]:
         """Bodies completed by ``data``. Raises ProtocolError on an oversized frame."""

@@ -18,7 +18,7 @@ MAGIC: Final = "coord-peer"
 PROTOCOL: Final = 1
 """Version of the peer protocol this code speaks."""
 PROTOCOL_MIN: Final = 1
-"""Oldest version it still understands (upgrades go one version in either direction)."""
+"""The oldest version that this code accepts. Peers may be one version older or newer."""
 HELLO_BYTES_MAX: Final = 64 * 1024
 PROCESS_BYTES: Final = 8
 
@@ -27,30 +27,34 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Who is speaking, for which cluster, and what it knows about its membership."""
+    """A server's identity, cluster, capabilities and view of the membership."""
 
     node_id: NodeId
     incarnation: Incarnation
     process: bytes
-    """Random per process start: tells a reconnect from a second process with the same data."""
+    """Random for each process. It distinguishes a reconnect from a second process with this id."""
     to: NodeId = NO_NODE
-    """Whom the dialler believes it has reached; 0 in answers."""
+    """The server that the sender believes it is connected to; 0 if unspecified."""
     cluster_id: bytes = b""
     """Empty until this node has been bootstrapped or has joined."""
     history_id: int = 0
-    """Changes when a cluster is restored from a backup; 0: not known yet."""
+    """Changes when a cluster is restored from a backup; 0 if not known yet."""
     empty: bool = False
-    """This data directory may be given a role, and nobody believes what it shows: no committed
-    configuration has listed it. It may hold entries all the same: a leader sends them as soon as it
-    has let a node in, and may be lost before others know that it did. Who has been a member for
-    good and is not known any more was replaced or removed."""
+    """Whether no committed membership has listed this data directory yet.
+
+    Only an empty server may bootstrap or be added, and peers never adopt the membership that it
+    reports. It may already hold entries, because a leader replicates to a new member at once and
+    may fail before the change commits. A server that is neither empty nor listed in the membership
+    has been replaced or removed, and is refused.
+    """
     index: int = 0
-    """Last applied index: of two memberships the one known by the further node is newer."""
+    """The sender's applied index. The membership reported with the higher one counts as newer."""
     membership: Membership = field(default_factory=Membership)
-    """Newest membership this node knows; its initial members' as long as nothing was changed."""
+    """The newest membership that the sender knows. This is the first one until it is changed."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). Empty while the server
-    does not agree to a bootstrap: peers of every release bootstrap only if all digests match."""
+    does not agree to a bootstrap, because peers of every release bootstrap only if all digests
+    match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""
@@ -67,15 +71,14 @@ class Hello:
     """Asks the leader to raise the feature level only on an operator's request."""
 
     def as_dict(self) -> dict[str, Any]:
-        """Plain form, as ``PeerHandler.on_link_up`` gets it (membership stays a value)."""
+        """The fields as ``PeerHandler.on_link_up`` receives them, with the membership unencoded."""
         return {known.name: getattr(self, known.name) for known in fields(self)}
 
     def to_wire(self) -> dict[str, Any]:
-        """The map that travels."""
         return {**self.as_dict(), "magic": MAGIC, "membership": self.membership.encode()}
 
     def is_listed_in(self, membership: Membership) -> bool:
-        """Whether exactly this data directory is one of the members."""
+        """Whether the membership lists the sender's id and incarnation, even as outgoing."""
         return any(
             member.id == self.node_id and member.incarnation == self.incarnation
             for member in (*membership.members, *membership.outgoing)

@@ -28,51 +28,52 @@ from coord.raft.types import NO_NODE, NodeId
 from coord.tls.failures import HANDSHAKE_RECORD, TLS_NOT_ENABLED, TLS_REQUIRED, HandshakeError
 
 QUEUE_BYTES_MAX: Final = 16 * MIB
-"""Unsent bytes per peer; past it the newest batch is dropped and Raft probes again."""
+"""The limit on unsent bytes per peer. Further batches are dropped, and Raft probes again."""
 QUEUE_MESSAGES_MAX: Final = 8_192
 KEEPALIVE_S: Final = 1
 KEEPALIVE_PROBES: Final = 3
 UNACKNOWLEDGED_MS_MAX: Final = 3_000
-"""A peer whose kernel has acknowledged nothing for this long is gone (power loss, partition)."""
+"""The kernel closes a connection whose data stays unacknowledged for this long, as it does after a
+power loss or in a partition."""
 REASON_CHARS_MAX: Final = 500
 
 assert QUEUE_BYTES_MAX >= PEER_FRAME_BYTES_MAX
 
 
 class LinkOwner(Protocol):
-    """What a link tells its transport."""
+    """The callbacks through which a link reports to its transport."""
 
     def before_input(self) -> None:
         """Bytes have arrived and are about to be handled."""
 
     def on_connected(self, link: PeerLink) -> None:
-        """The connection is up; nobody has introduced himself."""
+        """The connection is established, and no hello has been exchanged yet."""
 
     def on_hello(self, link: PeerLink, hello: Hello) -> None:
-        """The peer has introduced itself, or has news of itself."""
+        """The peer has sent its first hello or an updated one."""
 
     def on_refused(self, link: PeerLink, reason: str) -> None:
-        """The peer does not want us."""
+        """The peer has refused this server."""
 
     def on_alive(self, link: PeerLink) -> None:
         """The peer has answered a probe."""
 
     def on_batch(self, link: PeerLink, messages: list[Any]) -> None:
-        """Messages of a member, in the order sent."""
+        """Messages have arrived from a member. They are in the order sent."""
 
     def on_closed(self, link: PeerLink, reason: str) -> None:
-        """The connection is over."""
+        """The connection has closed."""
 
 
 class PeerLink(asyncio.Protocol):
-    """A connection, ``dialled`` to a node by this one (0: accepted)."""
+    """A connection to a peer. ``dialled`` is the id that this server dialled, or 0 if inbound."""
 
     def __init__(self, owner: LinkOwner, dialled: NodeId = NO_NODE) -> None:
         self.dialled = dialled
         self.hello: Hello | None = None
         """Invariant: set by the owner only, once it has accepted the peer's identity."""
         self.told: Hello | None = None
-        """What this node has last said of itself on this link."""
+        """The last hello that this server sent on this link."""
         self.standing = Standing.REFUSED
         self.address = "?"
         self.server_ids: frozenset[int] | None = None
@@ -91,7 +92,6 @@ class PeerLink(asyncio.Protocol):
     # --- asyncio.Protocol -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set the socket's options and report."""
         self._transport = cast("asyncio.Transport", transport)
         name = transport.get_extra_info("peername")
         if name:
@@ -103,7 +103,7 @@ class PeerLink(asyncio.Protocol):
         self._owner.on_connected(self)
 
     def data_received(self, data: bytes) -> None:
-        """Handle whole frames; a batch of messages goes up once per read."""
+        """Handle the complete frames. Consecutive messages are delivered as one batch."""
         self._owner.before_input()
         try:
             self._handle(data)
@@ -113,7 +113,7 @@ class PeerLink(asyncio.Protocol):
             self.abort(str(error))
 
     def _detect_tls(self, data: bytes) -> None:
-        """A TLS record looks like an oversized frame."""
+        """Check whether a protocol error came from a TLS record, which looks like a huge frame."""
         if data.startswith(TLS_REQUIRED):
             self.tls_error = HandshakeError("plaintext", "the peer requires TLS: set tls.dir")
         elif data.startswith(HANDSHAKE_RECORD) and self._transport is not None:
@@ -121,7 +121,6 @@ class PeerLink(asyncio.Protocol):
             self._transport.write(TLS_NOT_ENABLED)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """EOF, reset, or our own close."""
         if isinstance(exc, HandshakeError):
             self.tls_error = exc
         if exc is not None:
@@ -170,10 +169,10 @@ class PeerLink(asyncio.Protocol):
             self._owner.on_alive(self)
         elif "stopping" in frame:
             self.peer_is_stopping = True
-        # Anything else is a later version's: it must not matter.
+        # Unknown control messages come from later versions and are ignored.
 
     def accept(self, hello: Hello, standing: Standing) -> None:
-        """The owner believes the peer; from here on its frames may be large."""
+        """Record that the owner has admitted the peer, and allow frames of the full size."""
         assert standing is not Standing.REFUSED
         self.hello = hello
         self.standing = standing
@@ -183,7 +182,6 @@ class PeerLink(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Bytes can still be sent."""
         return self._transport is not None and not self._transport.is_closing()
 
     def send_batch(self, messages: Sequence[Any]) -> bool:
@@ -201,24 +199,24 @@ class PeerLink(asyncio.Protocol):
         return True
 
     def tell(self, own: Hello) -> None:
-        """Introduce this node, unless the peer has heard exactly this."""
+        """Send this server's hello, unless it equals the last one sent on this link."""
         if own != self.told:
             self.told = own
             self.send_control(own.to_wire())
 
     def send_control(self, control: Control) -> None:
-        """Queue a control frame (they are few and small)."""
+        """Queue a control frame. These are few and small, so the queue's limits do not apply."""
         if self.is_open:
             assert self._transport is not None
             self._transport.write(encode_control(control))
 
     def refuse(self, reason: str) -> None:
-        """Tell the peer why, then close."""
+        """Send the reason to the peer, then close."""
         self.send_control({"refused": reason[:REASON_CHARS_MAX]})
         self.close(f"refused: {reason}")
 
     def close(self, reason: str) -> None:
-        """Flush, then close."""
+        """Close after the queued bytes have been sent."""
         if self.is_open:
             assert self._transport is not None
             self._end = reason
@@ -232,7 +230,7 @@ class PeerLink(asyncio.Protocol):
 
 
 def set_peer_options(raw: socket.socket) -> None:
-    """No delay for small frames; let the kernel notice a peer that lost power or network."""
+    """Disable Nagle's algorithm, and let the kernel detect a peer that lost power or network."""
     if raw.family not in {socket.AF_INET, socket.AF_INET6}:
         return
     raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -242,7 +240,7 @@ def set_peer_options(raw: socket.socket) -> None:
 
 
 def set_keepalive(raw: socket.socket, idle_s: int, interval_s: int) -> None:
-    """Probe a silent other end after ``idle_s``; it is gone when KEEPALIVE_PROBES are lost."""
+    """Enable TCP keepalive. The connection fails after KEEPALIVE_PROBES unanswered probes."""
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
         ("TCP_KEEPIDLE", idle_s),

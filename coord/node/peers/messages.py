@@ -9,21 +9,24 @@ from typing import Any, Final, NamedTuple
 
 
 class Forward(NamedTuple):
-    """Commands taken by the sender's gateway, for the leader to propose in this order."""
+    """Commands from the sender's gateway, for the leader to propose in this order."""
 
     commands: list[bytes]
 
 
 class ForwardRefused(NamedTuple):
-    """The receiver is not a leader that takes proposals now; ``term`` dates the refusal."""
+    """The reply to a ``Forward`` that could not be proposed. ``term`` is the refusing server's."""
 
     term: int
 
 
 class SessionHeartbeats(NamedTuple):
-    """Sessions heard from: ``pairs`` holds (session, milliseconds ago). ``has_space``: the sender's
-    disk has. ``term``: the sender's when it closed the batch, or 0 from an older release.
-    ``fits_without_history``: the sender would accept writes after its history was dropped."""
+    """A gateway's report to the leader of the sessions whose clients have been in contact.
+
+    ``pairs`` holds (session, milliseconds since the contact). ``term`` is the sender's term when it
+    completed the batch, or 0 from an older release. ``has_space`` says whether the sender has disk
+    space, and ``fits_without_history`` whether it would accept writes if its history were dropped.
+    """
 
     batch: int
     pairs: list[list[int]]
@@ -33,8 +36,8 @@ class SessionHeartbeats(NamedTuple):
 
 
 class SessionHeartbeatsConfirmed(NamedTuple):
-    """The leader has extended the deadlines of that batch, but for ``refused`` sessions.
-    ``has_space``: enough members have, so that writes may be taken."""
+    """The leader has extended the deadlines of the batch's sessions, except the ``refused`` ones.
+    ``has_space`` says whether enough members have disk space for the cluster to accept writes."""
 
     batch: int
     refused: list[int]
@@ -42,7 +45,7 @@ class SessionHeartbeatsConfirmed(NamedTuple):
 
 
 class AdminCall(NamedTuple):
-    """An admin request passed on to the leader."""
+    """An admin request that is passed on to another server. ``call`` identifies the answer."""
 
     call: int
     op: int
@@ -50,7 +53,7 @@ class AdminCall(NamedTuple):
 
 
 class AdminAnswer(NamedTuple):
-    """Its answer: code 0 and a body, or an error code and a message."""
+    """The answer to an ``AdminCall``: code 0 and a body, or an error code and a message."""
 
     call: int
     code: int
@@ -99,7 +102,6 @@ assert _SHAPES.keys() == PEER_TYPES.keys()
 
 
 def to_wire(message: PeerMessage) -> tuple[Any, ...]:
-    """(tag, *fields)."""
     return (_TAGS[type(message)], *message)
 
 

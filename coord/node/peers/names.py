@@ -13,18 +13,18 @@ from typing import Any
 
 
 def _address_of(sockaddr: tuple[Any, ...]) -> str:
-    """With the interface, where it is a link's own."""
+    """The numeric host of a socket address, including the interface of a link-local address."""
     return socket.getnameinfo(sockaddr, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
 
 
 class PeerNames:
-    """At most one lookup for each name at a time: what a dial did not wait for serves the next."""
+    """Runs at most one lookup per name. If a dial times out, the next one reuses its lookup."""
 
     def __init__(self) -> None:
         self._lookups: dict[tuple[str, int], asyncio.Future[list[Any]]] = {}
 
     async def addresses(self, host: str, port: int, within_s: float) -> list[str]:
-        """Addresses of ``host``, never none. Raises OSError."""
+        """Return at least one address of ``host``, or raise OSError."""
         key = host, port
         if key not in self._lookups:
             look_up = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)

@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from coord.raft.messages import Message
 
 DEFERRAL_MS: Final = 4
-"""While writes follow each other at least this closely, news waits for the next one, and no longer.
-It saves a peer, and whoever shares its processor, half of the times that it is woken."""
+"""If writes are at most this far apart, a deferred message waits up to this long to be sent with
+the next write. That halves the wake-ups of a peer, which also helps the processes on its CPU."""
 
 
 class PeerOutbox:
-    """Of one node."""
+    """Collects a server's outgoing messages into one batch per peer, and defers non-urgent ones."""
 
     def __init__(
         self,
@@ -35,15 +35,18 @@ class PeerOutbox:
         wake: Callable[[], None],
         on_dropped: Callable[[NodeId], None],
     ) -> None:
-        """``awaiting``: kept here for the core (``RaftNode.awaiting``). ``wake`` asks for a flush,
-        which ends with ``send_deferred``. ``on_dropped`` is told of each batch that was not
-        sent."""
+        """``awaiting`` is ``RaftNode.awaiting``, which this class maintains. ``wake`` requests a
+        flush of the driver, which ends with ``send_deferred``. ``on_dropped`` is called for each
+        batch that the transport drops."""
         self.gathered: defaultdict[NodeId, list[Any]] = defaultdict(list)
-        """What the next ``send`` takes."""
+        """The messages for the next ``send``, by peer."""
         self.deferred: dict[NodeId, Message] = {}
-        """What a peer has no use for yet, the newest for each. A leader's news of the commit index
-        would wake a follower to apply what the leader applies for a client that waits; and nobody
-        needs a follower's acknowledgement of what is committed already."""
+        """Messages that no client waits for. Only the newest is kept for each peer.
+
+        There are two kinds. A heartbeat that only carries the commit index would wake a follower to
+        apply entries while the leader applies them for a waiting client. A follower's
+        acknowledgement of entries that are already committed cannot advance the commit index.
+        """
         self._awaiting = awaiting
         self._recent: set[NodeId] = set()
         self._transport = transport
@@ -57,29 +60,29 @@ class PeerOutbox:
         self._timer_runs = False
 
     def wrote(self) -> None:
-        """The next flush writes to the log."""
+        """Note that a write was proposed, in order to predict whether another will follow soon."""
         now_ms = self._clock.monotonic_ms()
         self._next_is_near = now_ms - self._wrote_ms <= DEFERRAL_MS
         self._wrote_ms = now_ms
 
     def forwarded(self, peer: NodeId) -> None:
-        """This node's clients write: they wait until it has applied their commands."""
+        """Note that the peer forwarded commands. Its clients wait until it has applied them, so its
+        heartbeats must not be deferred."""
         self._awaiting.add(peer)
         self._recent.add(peer)
 
     def tick(self) -> None:
-        """Whose last command came two ticks ago has no client that waits."""
+        """Remove from ``awaiting`` the peers that have forwarded nothing since the last tick."""
         if self._awaiting:
             self._awaiting.intersection_update(self._recent)
             self._recent.clear()
 
     def add(self, to: NodeId, message: object) -> None:
-        """Leaves with the next ``send``."""
+        """Queue a message for the next ``send``."""
         self.gathered[to].append(message)
 
     def add_raft(self, message: Message, commit: Index) -> None:
-        """Leaves with the next ``send``, or with ``send_deferred`` if it may wait. ``commit``: this
-        node's commit index."""
+        """Queue a Raft message, or defer it if it can wait. ``commit`` is our commit index."""
         peer = message.to
         if type(message) is Heartbeat:
             if message.read_round:
@@ -91,11 +94,11 @@ class PeerOutbox:
             self.deferred[peer] = message
             return
         if type(message) is AppendEntries:
-            self.deferred.pop(peer, None)  # It brings the commit index itself.
+            self.deferred.pop(peer, None)  # AppendEntries carries the commit index too.
         self.gathered[peer].append(message)
 
     def _drop_earlier_round(self, peer: NodeId) -> None:
-        """The answer to a round also confirms all earlier ones."""
+        """Drop a queued read round, because the answer to a later round also confirms it."""
         queued = self.gathered.get(peer)
         if queued and type(queued[-1]) is Heartbeat and queued[-1].read_round:
             queued.pop()
@@ -110,12 +113,13 @@ class PeerOutbox:
                 self._on_dropped(peer)
 
     def send_half(self) -> None:
-        """To as many peers as make a majority with this node, those first whose clients wait."""
+        """Send to half of the peers with queued messages, enough for a majority with this server.
+        Peers whose clients are waiting are chosen first."""
         ranked = sorted(self.gathered, key=self._awaiting.__contains__, reverse=True)
         self.send(ranked[: (len(ranked) + 1) // 2])
 
     def send_deferred(self) -> None:
-        """What could wait has to go now, or with the next write if that is near."""
+        """Send the deferred messages, or hold them briefly if another write is expected."""
         if self._next_is_near:
             self._hold()
             return
@@ -125,7 +129,7 @@ class PeerOutbox:
         self.send()
 
     def hurry(self) -> None:
-        """This node is about to be busy for a while: what waits for it to finish leaves now."""
+        """Send the deferred messages now, because this server is about to be busy for a while."""
         self._next_is_near = False
         self.send_deferred()
 

@@ -24,18 +24,18 @@ from coord.raft.types import Incarnation, Member, Membership, NodeId
 
 
 class Standing(Enum):
-    """What a peer that has introduced itself may do."""
+    """What a peer may do after the handshake."""
 
     MEMBER = "member"
-    """Messages flow."""
+    """Messages are exchanged with the peer."""
     CANDIDATE = "candidate"
-    """The link stays and its hello is reported, but no message is taken or sent: somebody to
-    found the cluster with, to replace an old incarnation, or to add."""
+    """The link stays open and the peer's hello is reported, but no messages are exchanged. The peer
+    may take part in a bootstrap, replace an old incarnation, or be added as a new member."""
     REFUSED = "refused"
 
 
 class Verdict(NamedTuple):
-    """A standing, and for a refusal the reason as the other side should log it."""
+    """A peer's standing and, for a refusal, the reason that is sent to the peer."""
 
     standing: Standing
     reason: str = ""
@@ -50,7 +50,11 @@ def _refused(reason: str) -> Verdict:
 
 
 class Roster:
-    """The current view. ``configured`` and ``overrides`` map node id → "host:port"."""
+    """This server's view of its peers.
+
+    ``configured`` holds the initial members, and ``overrides`` the addresses from ``peers.dial``,
+    which replace all others. Both map a server id to "host:port".
+    """
 
     def __init__(
         self, own: NodeId, configured: Mapping[NodeId, str], overrides: Mapping[NodeId, str]
@@ -59,14 +63,15 @@ class Roster:
         self._configured = dict(configured)
         self._overrides = dict(overrides)
         self._adopted: tuple[int, Membership] | None = None
-        """(index, membership) a peer has shown. Invariant: index > own index when it was shown."""
+        """The (applied index, membership) adopted from a peer's hello. Invariant: the index was
+        above this server's applied index at adoption."""
         self.shown: dict[NodeId, str] = {}
-        """Where those who have introduced themselves say that they are dialled."""
+        """The peer address that each admitted server advertised in its hello."""
         self.membership = Membership()
         self.feature_level = 0
-        """The cluster's. An older server would apply its log differently."""
+        """The cluster's feature level. Peers below it would apply the log differently."""
         self.invited: dict[NodeId, str] = {}
-        """Former peers of a restored server: dialled although they are not members."""
+        """A restored server's former peers, which are dialled although they are not members."""
 
     def invite(self, peers: Mapping[NodeId, str]) -> None:
         """Dial these servers too, each until it becomes a member."""
@@ -74,20 +79,21 @@ class Roster:
         self.invited = {peer: address for peer, address in peers.items() if peer not in members}
 
     def set_members(self, membership: Membership, index: int) -> None:
-        """The log (at ``index``) has this membership now."""
+        """Set the log's membership. An adopted one is dropped once the applied ``index`` has caught
+        up with it."""
         self.membership = membership
         self.invite(self.invited)
         if self._adopted is not None and self._adopted[0] <= index:
             self._adopted = None
 
     def introduction(self, own: Hello, index: int) -> Hello:
-        """``own`` as it is now, with ``index`` applied and the membership that its log knows."""
+        """The hello ``own``, updated with the applied ``index`` and the log's membership."""
         if not self.membership.members:
             return replace(own, index=index)
         return replace(own, index=index, membership=self.membership)
 
     def targets(self) -> dict[NodeId, str]:
-        """Node id → address to dial, for everybody this node should be able to talk to."""
+        """The servers to dial, with the primary address of each."""
         if not self.membership.members:
             found = dict(self._configured)
         else:
@@ -100,7 +106,7 @@ class Roster:
         return {peer: self._overrides.get(peer, address) for peer, address in found.items()}
 
     def addresses(self, peer: NodeId) -> tuple[str, ...]:
-        """Where a target may be, the likeliest first."""
+        """The addresses at which to try a target, the most likely first."""
         known = self.targets().get(peer, "")
         if peer in self._overrides:
             return (known,)
@@ -109,7 +115,16 @@ class Roster:
         return tuple(dict.fromkeys(it for it in addresses if it and not is_everywhere(it)))
 
     def adopt_membership(self, own: Hello, hello: Hello) -> bool:
-        """Take over the membership of ``hello`` if it is newer; True if the view has changed."""
+        """Adopt the membership in ``hello`` if it is newer, and return whether it was adopted.
+
+        Without this, a server that was down while its peers were replaced would refuse all current
+        members and never catch up. The adopted membership only decides which links are accepted.
+        Raft's configuration still comes from the log.
+
+        The sender must be a non-empty server of this cluster with a higher applied index. A removed
+        server therefore cannot readmit itself at a server that has applied its removal. The
+        membership must list the sender, and also this server unless it is still joining.
+        """
         if not own.cluster_id or hello.cluster_id != own.cluster_id or hello.empty:
             return False
         if hello.index <= max(own.index, self._adopted[0] if self._adopted else 0):
@@ -123,7 +138,15 @@ class Roster:
         return True
 
     def judge(self, own: Hello, hello: Hello) -> Verdict:
-        """What the peer that sent ``hello`` may do, seen from ``own``."""
+        """Decide the standing of the peer that sent ``hello``. ``own`` is this server's hello.
+
+        A member is recognised by its id and incarnation. A wiped server has forgotten its votes and
+        acknowledgements, so counting it as the old member could elect two leaders in a term or lose
+        committed entries (dissertation §3.8). It is only a candidate until the leader adds it. An
+        unlisted server that is not empty has been removed or replaced, and is refused.
+
+        These checks prevent accidents. They do not authenticate the peer.
+        """
         misfit = _misfit(own, hello)
         if misfit:
             return _refused(misfit)
@@ -141,8 +164,9 @@ class Roster:
         return _refused(self._why_not_member(hello.node_id))
 
     def _judge_before_bootstrap(self, own: Hello, hello: Hello) -> Verdict:
-        """One of the two belongs to no cluster yet. A server that has one is heard even if it is
-        not configured here: its hello prevents a second bootstrap."""
+        """Judge a peer when at least one side has no cluster yet. A peer that has a cluster is
+        accepted even if it is not configured here, because its hello prevents a second
+        bootstrap."""
         if own.cluster_id or hello.cluster_id:
             return _CANDIDATE
         if hello.node_id in self._configured or hello.node_id in self.targets():
@@ -158,6 +182,7 @@ class Roster:
             known += _everybody(self._adopted[1])
         if any(member.id == peer and member.incarnation == incarnation for member in known):
             return True
+        # A joining server knows no incarnations yet, so it accepts its configured peers by id.
         return not self.membership.members and peer in self._configured
 
     def _why_not_member(self, peer: NodeId) -> str:
@@ -170,7 +195,7 @@ class Roster:
 
 
 def _everybody(membership: Membership) -> tuple[Member, ...]:
-    """The incoming configuration last: a replaced member's new address is the one that counts."""
+    """The outgoing and then the new members, so that a replaced member's new address wins."""
     return (*membership.outgoing, *membership.members)
 
 
@@ -184,7 +209,7 @@ def cluster_in_refusal(reason: str) -> str:
 
 
 def _misfit(own: Hello, hello: Hello) -> str:
-    """Why the two cannot talk whatever the membership is; empty if they can."""
+    """The reason why the two servers are incompatible under any membership, or "" if none."""
     if hello.protocol < own.protocol_min or own.protocol < hello.protocol_min:
         return (
             f"peer protocol {hello.protocol_min}–{hello.protocol} does not overlap "

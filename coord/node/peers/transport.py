@@ -37,19 +37,18 @@ DIAL_DELAY_MS_MAX: Final = 2_000
 DIAL_TIMEOUT_S: Final = 1.0
 HELLO_TIMEOUT_S: Final = 2.0
 PROBE_TIMEOUT_S: Final = 0.3
-"""A process that does not answer a probe within this time may be succeeded by another with the
-same identity."""
+"""How long a connected process has to answer a probe before another with its id replaces it."""
 STRANGERS_MAX: Final = 64
-"""Accepted connections that have not introduced themselves yet."""
+"""The limit on connections that have not completed the handshake."""
 
 log = logging.getLogger(__name__)
 
 
 def dial_delay_ms(attempt: int, jitter: Callable[[int], int]) -> int:
-    """Pause before dial number ``attempt`` (from 0) after a failure: 20 ms, doubling, to 2 s.
+    """The delay before retry number ``attempt`` (from 0). It doubles from 20 ms up to 2 s.
 
-    The upper half of each step is random (``jitter(n)`` in [0, n)), so that nodes that lost each
-    other at one moment do not redial in step.
+    Up to half of it is subtracted at random (``jitter(n)`` is in [0, n)), so that servers that were
+    disconnected at the same moment do not redial together.
     """
     assert attempt >= 0
     step = min(DIAL_DELAY_MS_MAX, DIAL_DELAY_MS_MIN << min(attempt, 16))
@@ -65,15 +64,19 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def _is_same_process(one: PeerLink, other: PeerLink) -> bool:
-    """Both have been accepted. A process that dies ends its two links at once. One that ends alone
-    may be a connection that its dialler gave up behind a partition, and that arrived afterwards."""
+    """Whether two admitted links lead to the same process.
+
+    A process that dies closes both of its links, so one that closes alone does not mean that the
+    peer is lost. It may be a connection that the dialler abandoned during a partition, and that
+    arrived after the partition healed.
+    """
     assert one.hello is not None
     assert other.hello is not None
     return one.hello.process == other.hello.process
 
 
 def _dial_error(error: Exception) -> str:
-    """What the system says, without the address and number that asyncio adds."""
+    """The operating system's message, without the address and error number that asyncio adds."""
     if isinstance(error, OSError) and error.errno:
         # The resolver's errors are negative.
         return os.strerror(error.errno) if error.errno > 0 else str(error.strerror)
@@ -81,15 +84,15 @@ def _dial_error(error: Exception) -> str:
 
 
 class _Dialler:
-    """The standing wish to be connected to one peer."""
+    """The state of the task that keeps one peer dialled."""
 
     def __init__(self) -> None:
         self.task: asyncio.Task[None] | None = None
         self.hurry = asyncio.Event()
-        """Set when the peer has just shown that it is there."""
+        """Set when the peer connects to this server, so that it is redialled without delay."""
         self.last_error = ""
         self.last_address = ""
-        """Where ``last_error`` occurred."""
+        """The address of the last attempt, to which ``last_error`` refers."""
         self.is_down = False
         """The last attempt made no connection."""
 
@@ -97,10 +100,12 @@ class _Dialler:
 class PeerTransport:
     """Implements ``ports.Transport`` over asyncio.
 
-    ``own``: how this node introduces itself; ``position``: its last applied index; ``jitter(n)``:
-    random integer in [0, n); ``before_input``: called ahead of any handling of received bytes;
-    ``on_fatal``: called with an exception that must end the process; ``redial_ms_max``: longest
-    pause between dials of a peer that is down or invited, and so may start empty at any moment.
+    ``own`` is this server's hello, and the attribute ``position`` returns its applied index.
+    ``jitter(n)`` returns a random integer in [0, n). ``before_input`` is called before received
+    bytes are handled, and ``on_fatal`` with an exception that must end the process.
+
+    ``redial_ms_max`` limits the delay between dials of a peer that is down or invited. Such a peer
+    may start empty at any moment, and must be reached before its discovery period ends.
     """
 
     def __init__(
@@ -132,14 +137,14 @@ class PeerTransport:
         """Invariant: a link in either table has been accepted and is not known to be dead."""
         self._strangers: dict[PeerLink, asyncio.TimerHandle] = {}
         self._probed: dict[PeerLink, tuple[PeerLink, Hello, asyncio.TimerHandle]] = {}
-        """Old link → (its would-be successor, the successor's hello, the old one's deadline)."""
+        """For each link being probed: the new link with the same id, its hello, and the timer."""
         self._refusals: dict[NodeId, str] = {}
-        """Why a peer was refused last."""
+        """The last reason for refusing each peer, so that a repeat is not logged."""
         self._closing = False
         self.stopped: set[NodeId] = set()
         """Peers that announced a planned stop, and have not connected since."""
         self.duplicates = 0
-        """Refused second connections with a live identity: always somebody's mistake."""
+        """The number of connections refused because a live process already had their server id."""
 
     # --- ports.Transport --------------------------------------------------------------------------
 
@@ -155,8 +160,8 @@ class PeerTransport:
         return PeerLink(self)
 
     def start(self, handler: PeerHandler) -> None:
-        """Dial, and report to ``handler``; a later call hands over to another handler, which
-        hears of every live link again."""
+        """Start dialling, and report to ``handler``. A later call replaces the handler, and reports
+        every live link to the new one."""
         self._handler = handler
         self._dial_targets()
         for peer, link in {**self._outgoing, **self._incoming}.items():
@@ -164,7 +169,7 @@ class PeerTransport:
             handler.on_link_up(peer, link.hello.as_dict())
 
     def set_members(self, membership: Membership) -> None:
-        """The membership in force: links to strangers end, new members are dialled."""
+        """Set the current membership, dial new members, and close the links of removed ones."""
         changed = membership != self._roster.membership
         self._roster.set_members(membership, self.position())
         self._dial_targets()
@@ -179,7 +184,7 @@ class PeerTransport:
             self._review_links()
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
-        """Queue a batch; False if it was dropped (no member's link, queue full)."""
+        """Queue a batch. Returns False if the peer is no connected member or its queue is full."""
         link = self._outgoing.get(to)
         return link is not None and link.send_batch(messages)
 
@@ -204,11 +209,11 @@ class PeerTransport:
             link.close("shutting down")
 
     def settled(self) -> None:
-        """This node is a member for good: what it shows may be believed."""
+        """Announce that a committed membership lists this server, which clears ``Hello.empty``."""
         self.introduce(replace(self._own, empty=False))
 
     def introduce(self, own: Hello) -> None:
-        """This node has something new to say of itself (it has a cluster now)."""
+        """Replace this server's hello, judge all links again, and send it to the peers."""
         assert own.node_id == self._own.node_id
         self._own = own
         self._review_links()
@@ -226,7 +231,7 @@ class PeerTransport:
 
     @property
     def own(self) -> Hello:
-        """How this node introduces itself at the moment."""
+        """This server's current hello."""
         return self._roster.introduction(self._own, self.position())
 
     def connected(self) -> tuple[NodeId, ...]:
@@ -240,7 +245,7 @@ class PeerTransport:
         )
 
     def last_errors(self) -> dict[NodeId, str]:
-        """Why the peers that are not connected are not, as far as known."""
+        """The last known error for each peer that this server has failed to dial."""
         return {
             peer: dialler.last_error
             for peer, dialler in self._diallers.items()
@@ -284,7 +289,7 @@ class PeerTransport:
     async def _keep_dialled(self, peer: NodeId, dialler: _Dialler) -> None:
         attempt = turn = 0
         while True:
-            dialler.hurry.clear()  # Before the dial, during which the peer may come up.
+            dialler.hurry.clear()  # Cleared first, because the peer may connect during the dial.
             if await self._dial_once(peer, dialler, turn):
                 attempt = turn = 0
             else:
@@ -301,9 +306,12 @@ class PeerTransport:
                 pass
 
     async def _dial_once(self, peer: NodeId, dialler: _Dialler, turn: int) -> bool:
-        """Dial, stay while the link lives; True if the peer had accepted it. The address is read
-        and its name resolved anew each time: both may have changed. ``turn``: of several places
-        where it may be, and of several addresses of each, all have theirs."""
+        """Dial the peer and wait until the link closes. Returns whether the handshake succeeded.
+
+        The address is looked up and resolved for each attempt, because either result may change.
+        ``turn`` counts failed attempts. It rotates through the peer's addresses, and through the IP
+        addresses of each.
+        """
         link, host = PeerLink(self, peer), ""
         addresses = self._roster.addresses(peer)
         if not addresses:
@@ -340,7 +348,7 @@ class PeerTransport:
     # --- LinkOwner --------------------------------------------------------------------------------
 
     def on_connected(self, link: PeerLink) -> None:
-        """Introduce ourselves if we dialled; give the other side a moment to do so."""
+        """Start the handshake's timeout, and send the first hello if this server dialled."""
         if self._closing or len(self._strangers) >= STRANGERS_MAX:
             link.abort("too many connections awaiting a handshake")
             return
@@ -350,7 +358,7 @@ class PeerTransport:
             link.tell(replace(self.own, to=link.dialled))
 
     def on_hello(self, link: PeerLink, hello: Hello) -> None:
-        """Decide what the peer may do."""
+        """Admit or refuse the peer, or handle an update on a link that is already admitted."""
         if link.hello is not None:
             self._on_hello_update(link, hello)
             return
@@ -384,7 +392,7 @@ class PeerTransport:
         return True
 
     def _note_refusal(self, link: PeerLink, peer: NodeId, reason: str) -> None:
-        """Logged once per peer and reason: it will come back every two seconds."""
+        """Log a refusal once per peer and reason, because the peer keeps redialling."""
         if dialler := self._diallers.get(link.dialled):
             dialler.last_error = reason
         if self._refusals.get(peer) == reason:
@@ -395,10 +403,12 @@ class PeerTransport:
         log.warning("peer refused", extra={"peer": peer, "at": link.address, "reason": reason})
 
     def _admit_unless_taken(self, link: PeerLink, hello: Hello) -> None:
-        """Let an incoming link in unless its identity is live on another one.
+        """Admit an incoming link unless another live process is connected with the same server id.
 
-        The same process may reconnect. Another process is let in only if the first no longer
-        answers: two live ones mean a copied data directory.
+        Two processes that act as one member could vote twice in a term. They arise from a copied
+        data directory or an id that is configured twice. A process may replace its own connection
+        at once. A different process is admitted only after the old link has closed or has failed to
+        answer a probe.
         """
         old = self._incoming.get(hello.node_id)
         if old is None or old.hello is None or not old.is_open:
@@ -417,7 +427,7 @@ class PeerTransport:
             old.send_control({"probe": 1})
 
     def on_alive(self, link: PeerLink) -> None:
-        """The first connection lives: refuse the second, and say so loudly."""
+        """The old link has answered its probe, so refuse the new one and log an error."""
         if link not in self._probed:
             return
         second, hello, deadline = self._probed.pop(link)
@@ -452,7 +462,7 @@ class PeerTransport:
         self._roster.shown[peer] = hello.peer
         self._refusals.pop(peer, None)
         self.stopped.discard(peer)
-        # On a link that was dialled this repeats what has become news since, if anything has.
+        # A dialled link has sent its hello already, and repeats it only if it has changed.
         link.tell(replace(own, to=peer))
         self._dial_targets()
         dialler = self._diallers.get(peer)
@@ -479,7 +489,7 @@ class PeerTransport:
         self._review(link, report_always=True)
 
     def on_refused(self, link: PeerLink, reason: str) -> None:
-        """Keep the reason for ``status``; it is the operator who must act."""
+        """Keep the reason for ``coord status``, because an operator has to resolve it."""
         dialler = self._diallers.get(link.dialled)
         if dialler is not None:
             if dialler.last_error != reason:
@@ -488,13 +498,13 @@ class PeerTransport:
         link.close(f"refused by the peer: {reason}")
 
     def on_batch(self, link: PeerLink, messages: list[Any]) -> None:
-        """Messages of a member."""
         assert link.hello is not None
         if self._handler is not None:
             self._handler.on_messages(link.hello.node_id, link.hello.incarnation, messages)
 
     def on_closed(self, link: PeerLink, reason: str) -> None:
-        """Forget the link; report a peer whose process has no other."""
+        """Forget the link, and report the peer as lost if its process has no other link. A new
+        connection that was waiting for this link's probe is then considered again."""
         timer = self._strangers.pop(link, None)
         if timer is not None:
             timer.cancel()
@@ -531,7 +541,7 @@ class PeerTransport:
 
     def _review_links(self) -> None:
         links = [*self._outgoing.values(), *self._incoming.values()]
-        # What a peer showed earlier may count only now that this node has joined its cluster.
+        # A membership in an earlier hello may be adoptable now that this server has a cluster.
         own = self.own
         for link in links:
             assert link.hello is not None
@@ -541,7 +551,7 @@ class PeerTransport:
             self._review(link)
 
     def _review(self, link: PeerLink, *, report_always: bool = False) -> None:
-        """Judge an accepted peer again, because it or the membership has changed."""
+        """Judge an admitted peer again after a hello, the membership or the level has changed."""
         assert link.hello is not None
         verdict = self._roster.judge(self.own, link.hello)
         if verdict.standing is Standing.REFUSED:
@@ -558,7 +568,7 @@ class PeerTransport:
             self._handler.on_link_up(link.hello.node_id, link.hello.as_dict())
 
     def _announce(self) -> None:
-        """Tell everybody connected what has changed here."""
+        """Send this server's hello on every link on which it has changed."""
         own = self.own
         for link in [*self._outgoing.values(), *self._incoming.values()]:
             assert link.hello is not None
