@@ -50,7 +50,7 @@ _WALKED_AT_ONCE: Final = 500
 
 
 class Condition(NamedTuple):
-    """The state that decides readiness. Much cheaper to take than a ``NodeStatus``."""
+    """The state that decides readiness. It is much cheaper to collect than a ``NodeStatus``."""
 
     leader: NodeId
     is_leader: bool
@@ -91,14 +91,13 @@ class NodeAccess:
 
     @property
     def settings(self) -> NodeSettings:
-        """This server's settings."""
         return self._node.settings
 
     # --- cluster --------------------------------------------------------------------------------
 
     @property
     def cluster_id(self) -> bytes:
-        """Chosen at bootstrap or restore."""
+        """The cluster id, which is chosen at bootstrap or restore."""
         return self._node.store.machine.cluster_id
 
     @property
@@ -132,20 +131,20 @@ class NodeAccess:
 
     @property
     def reader(self) -> TreeReader:
-        """Installing a snapshot replaces the reader: do not keep it across an await."""
+        """The applied tree. Do not keep it across an await: installing a snapshot replaces it."""
         return self._node.reader
 
     @property
     def history_id(self) -> int:
-        """The history that a resumed watch must name."""
+        """The history id, which a resumed watch must name."""
         return self._node.store.machine.history_id
 
     @property
     def event_history(self) -> int:
         """The part of an HTTP event id that differs after a cluster is restored or recreated.
 
-        A restore draws a random history id, but every bootstrap stores FIRST_HISTORY, so there the
-        cluster id stands in for it.
+        A restore draws a random history id, but every bootstrap stores FIRST_HISTORY. A cluster
+        that was never restored therefore uses its cluster id instead.
         """
         if self.history_id != FIRST_HISTORY:
             return self.history_id
@@ -154,7 +153,7 @@ class NodeAccess:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Search in steps for an equivalent ``before`` with which ``history`` is quick."""
+        """Find, in steps, a ``before`` that gives the same ``history`` page without a search."""
         return self._node.admin.history_start(path, before, who)
 
     def history(
@@ -200,12 +199,12 @@ class NodeAccess:
         return self._node.store.machine.sessions.rows
 
     def sessions_ended(self, within_ms: int, limit: int, before: int = 0) -> list[int]:
-        """Ids of recently ended sessions, newest first, after the session ``before`` (0: none)."""
+        """Recently ended sessions, newest first. The list continues after ``before``, unless 0."""
         machine = self._node.store.machine
         return machine.ended_since(machine.log_ms - within_ms, limit, before)
 
     def ended_session(self, session: int) -> dict[str, Any] | None:
-        """A session's post-mortem, while it is retained."""
+        """The details of a session's end, or None if they are not retained."""
         return self._node.store.machine.ended_session(session)
 
     def session_deadlines(self) -> Iterator[tuple[int, int]] | None:
@@ -235,7 +234,7 @@ class NodeAccess:
         )
 
     def shortage(self) -> str:
-        """What this server lacks, disk space or quota; empty if neither."""
+        """The reason why this server lacks disk space or quota; empty if it has both."""
         store = self._node.store
         return "" if store.writes_allowed() else store.space.reason
 
@@ -249,7 +248,6 @@ class NodeAccess:
         return self._node.driver.applied_entries
 
     def measurements(self) -> Measurements:
-        """Sizes, counters and queue lengths."""
         node, writer = self._node, self._node.log_writer
         return Measurements(
             replicated_bytes=node.store.machine.data_bytes,
@@ -263,7 +261,6 @@ class NodeAccess:
         )
 
     def tree_counts(self) -> TreeCounts:
-        """Numbers of znodes and bytes."""
         return tree_counts(self._node.store.machine)
 
     # --- backups --------------------------------------------------------------------------------

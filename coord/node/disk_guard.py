@@ -36,7 +36,7 @@ class DiskGuard:
             )
 
     def on_apply_stalled(self) -> None:
-        """Give up leadership and clients: without apply there are no new sessions or results."""
+        """Transfer leadership and disconnect clients, whose writes and new sessions need apply."""
         self.apply_stalls += 1
         self._driver.hand_over()
         self._gateway.end_all("draining", "this server cannot write its tree; reconnect to another")

@@ -54,14 +54,15 @@ if TYPE_CHECKING:
 
 HOUSEKEEPING_MS: Final = 1_000
 MAKE_ROOM_MS: Final = 3_000
-"""Longer than a server with a full disk waits to flush, which frees the dropped history's pages."""
+"""The interval between drops of history on a full disk. It is longer than the delay of the tree
+flush that frees the dropped pages."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
-"""Between two batches of nodes to reap when one look has found many."""
+"""The interval between batches of expired znodes while more remain to be deleted."""
 
 
 def _inline(loop: Loop) -> Offload:
-    """For simulations and tests, which have no threads."""
+    """An ``Offload`` that runs on the loop, for simulations and tests, which have no threads."""
 
     def offload(work: Callable[[], Any], done: Callable[[Any], None]) -> None:
         loop.call_soon(lambda: done(work()))
@@ -141,7 +142,7 @@ class Node:
         self._periodic = PeriodicTasks(self._upkeep_table())
 
     def _upkeep_table(self) -> tuple[tuple[int, Callable[[], None]], ...]:
-        """(interval in ms, what to do that often)."""
+        """The periodic tasks, as (interval in ms, task)."""
         return (
             (UPKEEP_MS, self.membership_manager.upkeep),
             (UPKEEP_MS, self.features.upkeep),
@@ -168,10 +169,10 @@ class Node:
             (BASELINE_MS, self.inspector.take_baseline),
         )
 
-    # --- life -----------------------------------------------------------------------------------
+    # --- lifecycle ------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin to tick and to talk to peers."""
+        """Start the ticker and connect to peers."""
         self._transport.set_members(self.raft.membership)
         self._transport.start(self.peers)
         self.ticker.start()
@@ -185,8 +186,7 @@ class Node:
         self.reader.close()
 
     def drain(self) -> None:
-        """Send clients to other nodes; they resume there. Leadership is handed over first by
-        the caller (:meth:`hand_over`)."""
+        """Disconnect clients so that they resume elsewhere. Call :meth:`hand_over` first."""
         self.gateway.draining = True
         self.gateway.end_all("draining", "this server is stopping; reconnect to another")
 
@@ -195,15 +195,17 @@ class Node:
         return self.driver.hand_over()
 
     def woke_after_stall(self, gap_ms: int) -> None:
-        """The process did not run for ``gap_ms``: its beliefs are stale. Called before any queued
-        input is handled."""
+        """Discard leadership and timing state after the process did not run for ``gap_ms``.
+
+        Another leader may have been elected meanwhile, so this precedes any queued input.
+        """
         del gap_ms
         self.liveness.slept()
         self.raft.woke_after_stall()
         self.driver.wake()
 
     def _on_ticks(self, count: int) -> None:
-        for _ in range(count):  # The store counts these calls to decide when to look at the disk.
+        for _ in range(count):  # The store checks free space after a number of these calls.
             self.gateway.window.has_space = self.spaces.accepts_writes()
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
@@ -213,7 +215,8 @@ class Node:
     def _on_timer(self, slept: int, late_ms: int) -> int:
         """Do what is due, and return the number of ticks until the next deadline."""
         self.liveness.now_ms = self.clock.monotonic_ms()
-        self.scheduler.lag_s.counts[0] += slept  # Keeps the share of late ticks comparable.
+        # Skipped ticks count as punctual, so that sleeping does not raise the share of late ones.
+        self.scheduler.lag_s.counts[0] += slept
         self.scheduler.lag_s.observe(late_ms / 1_000)
         self.gateway.tick()
         if self.liveness.expiry.has_more:
@@ -231,7 +234,7 @@ class Node:
 
     @property
     def is_stuck(self) -> bool:
-        """Its disk takes nothing: clients are sent away for as long as that lasts."""
+        """Whether writes to the log or the tree are stuck. Clients are disconnected meanwhile."""
         return self.raft.disk_is_stuck or self.driver.applier.is_stuck
 
     def _settle(self) -> None:
@@ -248,44 +251,41 @@ class Node:
     # --- GatewayEvents --------------------------------------------------------------------------
 
     def on_requests(self) -> None:
-        """Requests are dated by the last tick, and ticks measure how they delay the loop."""
+        """Resume regular ticks, which measure the loop's lag. Requests are dated by the last tick,
+        so that time is refreshed too, in case the timer was sleeping."""
         if not self.ticker.is_roused:
             self.liveness.now_ms = self.clock.monotonic_ms()
             self.ticker.rouse()
 
     def on_resumed(self, conn: Connection) -> None:
-        """Serve the connection's queued requests."""
         self.gateway.dispatcher.serve_later(conn)
 
     def on_closed(self, conn: Connection) -> None:
-        """Release what the connection holds."""
         self.gateway.lost(conn)
 
     def on_apply_released(self) -> None:
-        """Continue to apply."""
         self.driver.applier.wake()
 
     # --- DriverEvents ---------------------------------------------------------------------------
 
     def on_flush(self) -> None:
-        """Hand gathered commands and read rounds to the core."""
+        """Pass the queued commands and the wanted read round to Raft."""
         if self.forwarder.commands:
             self.forwarder.flush()
         if self.rounds.is_wanted:
             self.rounds.start()
 
     def on_membership(self) -> None:
-        """Connect to the new members."""
         self._transport.set_members(self.raft.membership)
         self.membership_manager.report()
 
     def on_send_failed(self, peer: NodeId) -> None:
-        """Forwarded commands may be among what was dropped."""
+        """A batch that was dropped on the way to the leader may have held forwarded commands."""
         if peer == self.raft.leader:
             self.forwarder.on_dropped()
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Entries were applied: answer, notify, compare."""
+        """Send the batch's replies and watch events, and compare state digests."""
         if self.store.machine.feature_level < LIMITS_LEVEL <= self.settings.feature_level:
             self.features.upkeep()  # The first clients of a new cluster need its full limits.
         self.gateway.results.on_applied(batch)
@@ -295,33 +295,31 @@ class Node:
         self.digests.on_applied()
 
     def holds_apply(self) -> bool:
-        """Whether apply must wait for watch events."""
         return self._event_queues.holds_apply
 
     def on_apply_stalled(self) -> None:
-        """Writes to the tree keep failing."""
         self.disk_guard.on_apply_stalled()
 
     def on_quorum(self, read_id: int) -> None:
-        """Acknowledge the heartbeats that waited for that round."""
+        """Acknowledge the session heartbeats that waited for the rounds up to ``read_id``."""
         self.liveness.expiry.on_round_confirmed(read_id)
 
     def on_reads_confirmed(self, read_id: int) -> None:
-        """Serve the reads of that round."""
+        """Serve the reads that waited for the rounds up to ``read_id``."""
         self.rounds.confirmed = max(self.rounds.confirmed, read_id)
         self.gateway.dispatcher.serve_readers()
         self.rounds.run_callbacks()
 
     def on_reads_dropped(self) -> None:
-        """Ask again for everything that waits."""
+        """Start a new read round for all waiting reads."""
         self.rounds.retry()
 
     def on_leadership(self, term: Term, leader: NodeId) -> None:
-        """Whatever the old leader had not done goes to the new one."""
+        """Retry pending reads and unapplied commands, which the old leader may have dropped."""
         self.leaders.changed(term, leader)
         self.ticker.rouse()
         if leader == self.id:
-            self._periodic.align()  # With the heartbeats, so that one wake-up serves both.
+            self._periodic.align()  # Tasks then share a wake-up with Raft's heartbeats.
         self.liveness.on_leadership()
         self.calls.on_leadership()
         self.rounds.retry()
@@ -334,7 +332,7 @@ class Node:
         self.leaders.handing_over(term)
 
     def on_installed(self) -> None:
-        """The tree is another one: every client comes back and resumes."""
+        """A snapshot has replaced the tree. Reopen it, and make all clients reconnect."""
         self.gateway.abandon_all("draining", "this server has installed a snapshot; reconnect")
         self.gateway.reads.pages.close()
         self._tree.reopen()
@@ -342,14 +340,12 @@ class Node:
         self.on_membership()
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
-        """A follower could not use it."""
         self.housekeeping.on_snapshot_refused(meta)
 
     def on_fatal(self, error: BaseException) -> None:
-        """The node cannot go on."""
         self._on_fatal(error)
 
-    # --- facts ----------------------------------------------------------------------------------
+    # --- status ---------------------------------------------------------------------------------
 
     @property
     def reader(self) -> TreeReader:
@@ -366,13 +362,15 @@ class Node:
 
     @property
     def digest_alarm(self) -> bool:
-        """The voters' states differ and none has a majority."""
+        """Whether the voters' state digests differ and none of them has a majority."""
         return self.digests.alarm
 
     @property
     def has_joined(self) -> bool:
-        """The configuration lists this data directory, and not as one that is yet to vote: until
-        then a majority needs the others, however much has been applied here."""
+        """Whether the membership lists this incarnation in a role other than JOINING.
+
+        A joining server does not count towards a majority, however much it has applied.
+        """
         member = self.raft.membership.find(self.id)
         return (
             member is not None
@@ -381,7 +379,7 @@ class Node:
         )
 
     def statistics(self) -> NodeStatus:
-        """An immutable picture of this node, for status, logs and metrics."""
+        """The current status of this server, for ``coord status``, logs and metrics."""
         return describe(self)
 
     def _status_dict(self) -> dict[str, Any]:

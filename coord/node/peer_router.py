@@ -54,7 +54,7 @@ class PeerRouter:
         self.linked: set[NodeId] = set()
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
-        """A batch from a peer."""
+        """Dispatch a batch. Raft's messages are passed on together, after the others."""
         raft_messages = []
         for message in messages:
             handler = _PEER_TABLE.get(type(message))
@@ -70,7 +70,7 @@ class PeerRouter:
             self._driver.step(raft_messages)
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer introduced itself; if it leads, it may have missed what was forwarded."""
+        """Record the peer's hello. If it leads, resend the commands that it may have missed."""
         self.linked.add(peer)
         self._membership_manager.introduced(peer, hello)
         self._features.introduced(peer, hello)
@@ -78,8 +78,9 @@ class PeerRouter:
             self._forwarder.resend_later()
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """Fast failover: EOF from the leader voids our own stickiness to it."""
-        self._ticker.check()  # The ticks until the campaign count from now.
+        """Report the loss to Raft, which starts a fast failover if the peer was the leader."""
+        # Count skipped ticks first, so that the delay before a campaign starts now.
+        self._ticker.check()
         self._ticker.rouse()
         self.linked.discard(peer)
         self._membership_manager.lost(peer)

@@ -24,7 +24,7 @@ class PeriodicTasks:
         self._due_ms = 0
 
     def advance(self, ticks: int) -> None:
-        """Let time pass without running anything."""
+        """Advance the time without running any task."""
         self._now_ms += ticks * TICK_MS
 
     def align(self) -> None:

@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 
 class Clock(Protocol):
-    """Reads time; nothing else in the node does."""
+    """The node's source of time."""
 
     def monotonic_ms(self) -> int:
-        """Boot-time milliseconds: never steps, counts suspend."""
+        """Milliseconds since boot. This clock is never set, and includes time spent suspended."""
         ...
 
     def wall_ms(self) -> int:
@@ -28,7 +28,7 @@ class Cancellable(Protocol):
     """A scheduled call."""
 
     def cancel(self) -> None:
-        """Forget the call if it has not run."""
+        """Cancel the call if it has not run yet."""
         ...
 
 
@@ -53,14 +53,14 @@ class Offload(Protocol):
 
 
 class PeerHandler(Protocol):
-    """What a transport reports."""
+    """The callbacks through which a transport reports messages and link changes."""
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
-        """Messages from an authenticated peer, in the order sent."""
+        """Messages have arrived from an admitted member. They are in the order sent."""
         ...
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer introduced itself (again)."""
+        """A peer was admitted, or its hello or standing changed. Calls may repeat."""
         ...
 
     def on_link_lost(self, peer: NodeId) -> None:
@@ -69,18 +69,18 @@ class PeerHandler(Protocol):
 
 
 class Transport(Protocol):
-    """Carries batches of messages to peers; drops rather than blocks."""
+    """Sends batches of messages to peers. It drops a batch instead of blocking."""
 
     def start(self, handler: PeerHandler) -> None:
         """Begin to accept and dial."""
         ...
 
     def set_members(self, membership: Membership) -> None:
-        """Whom to dial and whom to accept from now on."""
+        """Set the membership that decides which peers are dialled and accepted."""
         ...
 
     def settled(self) -> None:
-        """This node is a member for good: what it shows may be believed."""
+        """Announce that a committed membership lists this server, which clears ``Hello.empty``."""
         ...
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
@@ -93,26 +93,26 @@ class Transport(Protocol):
 
 
 class Codec(Protocol):
-    """How replies and events become bytes on one connection (``coord.protocol``).
+    """Encodes replies and events for one connection. ``coord.protocol`` has the implementations.
 
-    ``xid`` is what ``feed`` gave with the request; a codec may pack more into it than the client's
-    own number.
+    ``xid`` is the number that the codec's ``feed`` returned with the request. It may contain more
+    than the client's own request number.
     """
 
     is_zookeeper: ClassVar[bool]
-    """ZooKeeper's rules hold on this connection: the node numbers its writes, answers pings at
-    once, and closes where the native wire would explain."""
+    """Whether the connection uses the ZooKeeper protocol. The server then numbers its writes,
+    answers pings at once, and closes it in cases where a native client would get an error."""
 
     def closes_on(self, error: CoordError | int) -> bool:
-        """Whether the wire has no answer for ``error`` but the end of the connection."""
+        """Whether the protocol can report ``error`` only by closing the connection."""
         ...
 
     def reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> bytes:
-        """Success."""
+        """Encode a successful reply."""
         ...
 
     def value_reply(self, xid: int, revision: int, body: tuple[Any, ...]) -> tuple[bytes, ...]:
-        """``reply`` to a get, in pieces, so that a large value is not copied."""
+        """Encode the reply to a get in pieces, so that a large value is not copied."""
         ...
 
     def error(
@@ -123,29 +123,29 @@ class Codec(Protocol):
         message: str = "",
         detail: object = None,
     ) -> bytes:
-        """A refusal."""
+        """Encode an error reply."""
         ...
 
     def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
-        """Events as a push carries them; none make a bookmark."""
+        """Encode the ``changes`` argument of ``events``. An empty sequence gives a bookmark."""
         ...
 
     def events(
         self, watch_id: int, revision: int, part: int, complete: bool, changes: bytes
     ) -> bytes:
-        """A push of a watch stream."""
+        """Encode a message of a watch stream."""
         ...
 
     def one_shot(self, event: WatchEvent) -> bytes:
-        """A one-shot watch fired."""
+        """Encode the event of a one-shot watch."""
         ...
 
     def cancelled(self, watch_id: int, revision: int, error: CoordError) -> bytes:
-        """The server ended a stream."""
+        """Encode the message that the server has cancelled a watch stream."""
         ...
 
     def notice(self, revision: int, reason: str, message: str) -> bytes:
-        """The connection is about to be closed, and why."""
+        """Encode the notice that the server is about to close the connection, with the reason."""
         ...
 
 
@@ -153,15 +153,15 @@ class ClientLink(Protocol):
     """One client's byte stream, seen from the node."""
 
     def write(self, data: bytes) -> None:
-        """Queue bytes; a reader that lags beyond the limit is dropped."""
+        """Queue bytes. A client whose unread output exceeds the limit is disconnected."""
         ...
 
     def close(self) -> None:
-        """Flush, then end the stream."""
+        """Close the stream after the queued bytes have been sent."""
         ...
 
     def pause_reading(self) -> None:
-        """Stop reading requests (too many are waiting)."""
+        """Stop reading requests, because too many are waiting."""
         ...
 
     def resume_reading(self) -> None:

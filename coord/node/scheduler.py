@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 Job = Iterator[int | None]
-"""It yields None between steps, END_SLICE, or a number of milliseconds to sleep."""
+"""A job yields None between steps, END_SLICE to end the slice, or milliseconds to sleep."""
 Describe = Callable[[], dict[str, object]]
 """Returns the log fields that name a job. It is called only after a slow slice."""
 _Entry = tuple[Job, Describe]
@@ -38,18 +38,19 @@ class Priority(IntEnum):
     CONTROL = 0
     """Heartbeat replies and TLS handshakes, which keep clients connected."""
     FOREGROUND = 1
-    """Requests that found no time on arrival. Each job gets one step and then moves to BACKGROUND,
-    so a client that asks for little does not wait for those that ask for much."""
+    """Requests that arrived after the slice for arriving requests had ended. Each job gets one step
+    and then moves to BACKGROUND, so that short requests do not wait for long ones."""
     BACKGROUND = 2
     """Long requests, which take turns."""
     APPLY = 3
-    """Applying the log and sending its watch events, which no number of requests may starve."""
+    """Applying the log and sending its watch events. Requests must never starve this work."""
 
 
 END_SLICE: Final = 0
 INLINE_MS: Final = 3
 SLICES_MS: Final[tuple[int, ...]] = (2, 3, 1, 3)
-"""By priority. Work that has no competition gets all the time, because the loop does not idle."""
+"""The length of each priority's slice. A lone job still gets all the time, because the loop does
+not idle between iterations."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -73,7 +74,10 @@ class Scheduler:
         self._quiet_until_ms = 0
 
     def has_time(self) -> bool:
-        """Whether work that could wait may begin now. Otherwise it must become a job."""
+        """Whether the current slice has time left. If not, the caller must queue a job.
+
+        Outside a slice, the first call of an iteration starts the slice for arriving requests.
+        """
         if self._is_exclusive:
             return False
         if self._deadline_ms != _NO_SLICE:
@@ -83,7 +87,6 @@ class Scheduler:
         return True
 
     def add(self, job: Job, describe: Describe, priority: Priority = Priority.BACKGROUND) -> None:
-        """Queue a job."""
         self._queues[priority].append((job, describe))
         self._request_turn()
 
@@ -106,13 +109,14 @@ class Scheduler:
             self._deadline_ms = outer_ms
 
     def run_alone(self, job: Job, describe: Describe) -> None:
-        """Queue a job that nothing but CONTROL jobs may overlap: no read runs until it ends."""
+        """Queue an exclusive job. Until it ends, only CONTROL jobs run and no read is served."""
         assert not self._is_exclusive, "apply waits for such a job, and only apply starts one"
         self._is_exclusive = True
         self.add(self._alone(job), describe, Priority.CONTROL)
 
     def take_over_slice(self) -> None:
-        """Begin the background slice that a job has given up in order to wake the calling task."""
+        """Start a background slice for the calling asyncio task. A job must have woken the task and
+        given up its own slice with END_SLICE."""
         self._deadline_ms = self._stopwatch() + SLICES_MS[Priority.BACKGROUND]
         self._request_turn()
 
@@ -205,11 +209,11 @@ class JobQueue:
 
 
 def named(request: str) -> Describe:
-    """Describes a job that belongs to no client."""
+    """A ``Describe`` for a job that belongs to no client."""
     return lambda: {"request": request}
 
 
 def one_step(call: Callable[[], object]) -> Steps[None]:
-    """The job that makes one call."""
+    """Wrap a call as a job with a single step."""
     call()
     yield from ()

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """Times in milliseconds. ``stall_ms``: a longer gap in the loop means it slept."""
+    """One server's settings. A gap in the event loop of more than ``stall_ms`` is a stall."""
 
     raft: RaftConfig
     session_timeout_ms_min: int = SESSION_TIMEOUT_MS_MIN
@@ -35,22 +35,22 @@ class NodeSettings:
     stall_ms: int = ELECTION_TIMEOUT_MS_MAX
     reap_interval_ms: int = 1_000
     feature_level: int = 1
-    """Newest feature level that this version can follow."""
+    """The highest feature level that this release supports."""
     hold: bool = False
     """The feature level rises only on an operator's request."""
     drift_ppm: int = 1_000
-    """Bound on clock drift between a client and a node: one part in a thousand."""
+    """The assumed bound on clock drift between a client and a server, in parts per million."""
     version: str = "0"
     """Version and build as ``status`` shows them."""
     super_digest: str = field(default="", repr=False)
-    """``user:base64`` digest of the identity that no ACL binds; "" without one."""
+    """The ``user:base64`` digest of the superuser, who bypasses ACLs; "" if there is none."""
     digest_algorithm: str = "sha1"
     ensemble_names: tuple[str, ...] = ()
     allow_sasl_failed_clients: bool = False
     auth_required: bool = False
     """Clients that have not logged in are denied everything but health probes."""
     kerberos: Acceptor | None = None
-    """None without a keytab."""
+    """Verifies Kerberos logins; None if no keytab is configured."""
     kerberos_remove_realm: bool = False
     kerberos_require_account: bool = False
     reconfig: bool = False
@@ -63,12 +63,16 @@ class NodeSettings:
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
     watch_bytes_max: int = WATCH_BYTES_MAX
     network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
-    """What only the process knows: ``tls``, ``link_faults`` and the data ``directory``."""
+    """Returns the status fields that ``coord.app`` supplies: ``tls``, ``link_faults`` and the data
+    ``directory``."""
 
     @property
     def grace_ms(self) -> int:
-        """Between a session's deadline and its proposed end: never less than three election
-        timeouts, so that no acknowledgement of a leader about to be deposed is older."""
+        """The time between a session's deadline and the proposal to expire it.
+
+        It is at least three election timeouts, so that it outlasts any heartbeat acknowledgement
+        from a leader that has not yet noticed that it is deposed.
+        """
         return max(GRACE_MS, 3 * self.raft.election_ticks_max * TICK_MS)
 
     def clamp_timeout_ms(self, wanted_ms: int) -> int:

@@ -19,16 +19,20 @@ if TYPE_CHECKING:
     from coord.node.ports import Cancellable, Clock, Loop
 
 BURST_TICKS_MAX: Final = 5
-"""Ticks made up for at once when the loop is late; time beyond that is let go, so that a busy
-node does not turn its own lateness into an election."""
+"""The most ticks delivered at once when the loop is late. The rest are dropped, so that a busy
+server does not start an election because of its own delay."""
 LOOKS_PER_STALL_MIN: Final = 8
-"""A pause may have begun anywhere in a sleep, so sleeps must be short compared with a stall."""
+"""The timer sleeps for at most ``stall_ms`` divided by this. A measured gap includes the sleep, so
+sleeps must be short compared with a stall."""
 
 
 class Ticker:
-    """Passes a tick for every TICK_MS to ``on_ticks(count)``, and calls ``on_stall(gap_ms)`` after
-    a gap above ``stall_ms``. ``on_timer(ticks slept, late_ms)`` follows each time that the timer
-    expires, and returns the number of ticks until the next deadline."""
+    """Drives a server's ticks with one timer.
+
+    ``on_ticks(count)`` receives one tick for every TICK_MS, and ``on_stall(gap_ms)`` is called
+    after a gap above ``stall_ms``. Each time the timer expires, ``on_timer(ticks slept, late_ms)``
+    is called and returns the number of ticks until the next deadline.
+    """
 
     def __init__(
         self,
@@ -61,14 +65,12 @@ class Ticker:
         self.longest_stall_ms = 0
 
     def start(self) -> None:
-        """Tick from now on."""
         assert self._timer is None, "started twice"
         self._seen_ms = self._clock.monotonic_ms()
         self._due_ms = self._seen_ms + TICK_MS
         self._schedule(self._due_ms)
 
     def stop(self) -> None:
-        """No tick comes after this."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -106,7 +108,7 @@ class Ticker:
     def _fire(self) -> None:
         self.check()
         late_ms = self._seen_ms - self._timer_ms
-        if late_ms < 0:  # The loop's clock is not ours.
+        if late_ms < 0:  # The loop uses another clock, so its timer can fire early.
             self._schedule(self._timer_ms)
             return
         if ticks := self._ticks_until(self._seen_ms):
