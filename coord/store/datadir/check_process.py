@@ -18,16 +18,16 @@ from typing import Final
 from coord.model.errors import CoordError, CorruptionError, NewerFormatError, StorageError
 
 DAMAGED: Final = 65
-"""Exit status of a check that found damage; what it found is on standard error."""
+"""The exit status of a check that found corruption. The reason is on standard error."""
 _NEWER: Final = 78
-"""Exit status of a check that met what a newer version wrote: only that one can judge it."""
+"""The exit status of a check that found a newer format, which only a newer release can verify."""
 _FAILED: Final = 74
 _NICE: Final = 10
-"""Lower priority than the node's own: a snapshot may take longer, a commit may not."""
+"""Checks run at a lower priority than the server, so that they do not delay its commits."""
 _PATIENCE_S: Final = 60
 _PATIENCE_S_PER_MIB: Final = 1
 _PATIENCE: Final = "COORD_CHECK_PROCESSOR_S"
-"""Environment variable that tells the child how much of the processor's time it may take."""
+"""The environment variable that passes the CPU time limit, in seconds, to the child."""
 _DEATHS: Final = frozenset(
     {signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE}
 )
@@ -48,18 +48,19 @@ def command_of(file: Path, module: str, *arguments: str) -> tuple[list[str], Map
 
 
 def _patience_s(file: Path) -> int:
-    """How long a check of this file may compute before it counts as caught in damage. Not how long
-    it may last: a machine that stood still, or had other things to do, says nothing of the file."""
+    """The CPU time after which a check is assumed to be looping on a corrupt file. Elapsed time is
+    not limited, because a paused or busy machine says nothing about the file."""
     with suppress(OSError):
         return _PATIENCE_S + file.stat().st_blocks * 512 // 2**20 * _PATIENCE_S_PER_MIB
     return _PATIENCE_S
 
 
 def judge(file: Path, status: int, said: str) -> None:
-    """What the end of a check means. ``status``: as of ``subprocess``.
+    """Interpret a check's ``subprocess`` return code and its standard error, ``said``.
 
-    Raises CorruptionError with what it said, or if it died of what it read; NewerFormatError if a
-    newer version must make it; StorageError if it could not be made.
+    Raises CorruptionError if the check reported corruption, crashed or exceeded its CPU time,
+    NewerFormatError if the file needs a newer release, and StorageError if the check failed for
+    another reason.
     """
     if status == 0:
         return
@@ -99,13 +100,13 @@ def check_in_child(file: Path, module: str, *arguments: str) -> None:
 
 
 def lower_priority(pid: int) -> None:
-    """The parent does this, so that the child's imports also run at the lower priority."""
+    """Renice a child. The parent does this so that the child's imports are covered too."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICE)
 
 
 def run_as_check(check: Callable[[Sequence[str]], str], arguments: Sequence[str]) -> int:
-    """Be the child: run ``check``, print the line that it returns, answer with the exit status."""
+    """The child's main function. Run ``check``, print its report, and return the exit status."""
     _limit_patience()
     try:
         report = check(arguments)
@@ -117,7 +118,7 @@ def run_as_check(check: Callable[[Sequence[str]], str], arguments: Sequence[str]
 
 
 def _limit_patience() -> None:
-    """Have SIGXCPU end this process when it has computed for too long. By hand: never."""
+    """Set the CPU time limit that raises SIGXCPU. A check started by hand has no limit."""
     patience_s = os.environ.get(_PATIENCE)
     if patience_s is not None:
         _, most = resource.getrlimit(resource.RLIMIT_CPU)

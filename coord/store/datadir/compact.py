@@ -4,8 +4,9 @@ LMDB reuses free pages but never shrinks a file, so both files are replaced. The
 from a new snapshot, which also makes the older snapshots and the log before it unnecessary. The
 rest of the log is copied.
 
-A server can start after any step. All but the last are steps that it takes itself, and the last is
-the rename of a verified copy. The only extra space needed is that of the new snapshot.
+An interruption leaves a directory from which a server can start. The last step is the rename of a
+verified copy, and the others are operations that a running server also performs. The only extra
+space needed is that of the new snapshot.
 """
 
 from __future__ import annotations
@@ -45,9 +46,12 @@ class Sizes(NamedTuple):
 
 
 class Compacted(NamedTuple):
-    """``unapplied``: the number of log entries that the tree does not include. They stay in the
-    log, because only a running server can learn whether they are committed.
-    ``rebuilt_because``: why the tree that was found could not be used, if it could not."""
+    """The result of a compaction.
+
+    ``unapplied`` counts the log entries that the tree does not include. They stay in the log,
+    because only a running server can learn whether they are committed. ``rebuilt_because`` is the
+    reason why the existing tree could not be used, or "".
+    """
 
     before: Sizes
     after: Sizes
@@ -68,8 +72,8 @@ def compact(directory: Path, on_step: Callable[[str], None]) -> Compacted:
                 node_id = RaftLog(env).identity.node_id
             # The disk may be full. The server allocates its reserve again when it starts.
             (directory / RESERVE_FILE).unlink(missing_ok=True)
-        # The server's settings are unknown here. It has accepted the file system, and LMDB enlarges
-        # a map that is smaller than its file.
+        # The server's settings are unknown here. The server has already accepted the file system,
+        # and LMDB enlarges a map that is smaller than its file.
         options = StoreOptions(
             node_id,
             os.urandom,
@@ -107,7 +111,8 @@ def _sizes(directory: Path) -> Sizes:
 
 
 def _drop_if_damaged(store: MemberStore, directory: Path) -> None:
-    """A snapshot that is up to date is not taken again, and is about to become the only copy."""
+    """Delete the newest snapshot if it is up to date but corrupt. Otherwise no new one would be
+    taken, and the corrupt one would become the only copy of the data."""
     newest = store.snapshots.newest()
     if newest is not None and newest.index == store.machine.applied_index:
         try:

@@ -20,13 +20,13 @@ _SIGNAL: Final = "Fatal Python error: "
 
 
 class CorruptionMarker:
-    """The file in one directory. Lasts until ``clear``, across processes."""
+    """The corruption marker of one data directory. It persists until ``clear`` is called."""
 
     def __init__(self, directory: Path) -> None:
         self.path = directory / SUSPECT_FILE
 
     def reason(self) -> str:
-        """Why the directory is not to be trusted, in one line; "" if nothing is known."""
+        """The recorded reason to suspect corruption, in one line; "" if there is none."""
         try:
             with self.path.open("rb") as file:
                 text = file.read(_READ_BYTES).decode("utf-8", "replace")
@@ -40,7 +40,7 @@ class CorruptionMarker:
         return line
 
     def note(self, reason: str) -> None:
-        """Remember a reason, if none is. As durable as the disk lets it be."""
+        """Record and sync a reason, unless there is one already. Disk errors are ignored."""
         if self.reason():
             return
         with suppress(OSError), self.path.open("wb") as file:
@@ -49,6 +49,6 @@ class CorruptionMarker:
             sync_all(file.fileno())
 
     def clear(self) -> None:
-        """The log was examined and the tree built anew, if there was a reason to."""
+        """Empty the marker. Call this only after the log is verified and the tree rebuilt."""
         if self.reason():
             os.truncate(self.path, 0)

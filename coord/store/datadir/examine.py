@@ -27,7 +27,7 @@ from coord.store.tables.znode_record import STAMPED
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What a tree holds. ``last_write_ms``: wall-clock time; 0 if nothing was ever written."""
+    """A summary of a tree. ``last_write_ms`` is wall-clock time, or 0 if nothing was written."""
 
     metadata: TreeMetadata
     last_write_ms: int
@@ -48,7 +48,7 @@ class LogEnd:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """``contents`` and ``log`` are None where no intact part provides them."""
+    """The result of a check. ``contents`` and ``log`` are None if no intact part provides them."""
 
     diagnosis: Diagnosis
     contents: Contents | None = None
@@ -61,7 +61,7 @@ class Examined:
 
 
 def examine_backup(path: Path) -> Examined:
-    """Raises NewerFormatError, or StorageError if the file cannot be read."""
+    """Check a backup. Raises NewerFormatError, or StorageError if the file cannot be read."""
     try:
         verify_in_child(path)
     except CorruptionError as error:
@@ -71,7 +71,10 @@ def examine_backup(path: Path) -> Examined:
 
 
 def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Examined:
-    """Raises DirectoryInUseError, NewerFormatError, or StorageError if a part cannot be read."""
+    """Check a directory, calling ``on_part`` before each log, tree or snapshot is read.
+
+    Raises DirectoryInUseError, NewerFormatError, or StorageError if a part cannot be read.
+    """
     with reading(directory):
         diagnosis = DirectoryDoctor(directory, on_part).examine()
         log, found = None, []
@@ -120,8 +123,11 @@ def _contents(env: Environment) -> Contents:
 
 
 def last_write_ms(txn: ReadTxn, tables: Tables) -> int:
-    """The time of the write with the highest revision. An earlier one can have a later time, if
-    the leader's clock was wrong. It comes from the znodes once the history has expired."""
+    """The wall-clock time of the write with the highest revision.
+
+    An earlier write can have a later time if a leader's clock was wrong. The time comes from the
+    journal, or from the znodes once history has expired.
+    """
     for key, record in txn.scan_back(tables.journal, b""):
         if len(key) == len(block_key(0)):
             times = [row.wall_ms for row in rows_of(record[CRC_BYTES:]) if row.wall_ms]

@@ -38,7 +38,8 @@ from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 
 TREE_PREFIX: Final = "tree-"
 REVOKED_FILE: Final = "revoked.pem"
-"""The TLS revocation lists in force. They outlive the data, or their loss would go unnoticed."""
+"""A copy of the TLS revocation lists in force. Repair and restore keep it, because without it the
+server would not notice that the original has lost entries."""
 SNAPSHOTS: Final = "snapshots"
 SNAPSHOT_SUFFIX: Final = ".snapshot"
 _PART_SUFFIX: Final = ".part"
@@ -47,7 +48,7 @@ _DRAFT_SUFFIX: Final = ".draft"
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Remove what was never finished; before the log is opened, which may need the room."""
+    """Remove unfinished files. This runs before the log is opened, which may need the space."""
     for path in directory.glob("*.new"):
         shutil.rmtree(path, ignore_errors=True)
     for path in (directory / SNAPSHOTS).glob("*" + _DRAFT):
@@ -55,14 +56,14 @@ def remove_leftovers(directory: Path) -> None:
 
 
 def _remove(file: Path) -> None:
-    """Remove a file, if there is one. What cannot be removed takes room, and is in nobody's way."""
+    """Remove a file if it exists. Errors are ignored, because a leftover only wastes space."""
     with suppress(OSError):
         file.unlink()
 
 
 def _remove_soon(file: Path) -> None:
-    """Remove a file, if there is one: its name now, its content on a thread. The loop would stand
-    still for a fifth of a second for each GiB."""
+    """Unlink a file if it exists, and free its blocks on a thread. Freeing them here would block
+    the event loop for about 0.2 s per GiB."""
     held = None
     with suppress(OSError):
         held = os.open(file, os.O_RDWR)
@@ -95,7 +96,7 @@ class DirectoryTrees:
         return max(self._generations(), default=0)
 
     def open(self, generation: int) -> Environment:
-        """Open it without a sync per commit."""
+        """Open a generation's environment. Its commits are not synced."""
         return open_environment(
             self._tree_directory(generation), sync=False, map_bytes=self._map_bytes
         )
@@ -105,7 +106,7 @@ class DirectoryTrees:
         create_environment(self._tree_directory(generation), map_bytes=self._map_bytes)
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:
-        """Copy a snapshot's image; it gets its name once it is whole and durable."""
+        """Create a generation from a snapshot. It gets its final name only once it is durable."""
         path = self._tree_directory(generation)
         fresh = path.with_name(path.name + ".new")
         try:
@@ -127,8 +128,9 @@ class DirectoryTrees:
             shutil.rmtree(fresh, ignore_errors=True)
 
     def drop_others(self, generation: int, *, wait: bool) -> None:
-        """Remove other generations and what was never finished."""
-        # What is left for want of a descriptor goes with the next start.
+        """Remove all other generations, including unfinished ones. Without ``wait``, their space is
+        freed in the background."""
+        # If file descriptors run out, the next start removes what remains.
         with suppress(OSError):
             for path in self._directory.glob(TREE_PREFIX + "*"):
                 if path != self._tree_directory(generation):
@@ -145,15 +147,16 @@ class DirectoryTrees:
 
 
 class DirectorySnapshotStorage:
-    """``SnapshotStorage`` in a directory. ``check``: verifies a file, in a child process; raises
-    CorruptionError."""
+    """``SnapshotStorage`` in a directory. ``check`` verifies a file in a child process, and raises
+    CorruptionError if it is corrupt."""
 
     def __init__(self, directory: Path, check: Callable[[Path], None]) -> None:
         self._directory = directory / SNAPSHOTS
         self._check = check
         self._files: dict[bytes, SnapshotFile] = {}
         self._kept: tuple[SnapshotMeta, ...] = ()
-        """Newest first. Replaced as a whole: the worker thread keeps, the loop reads."""
+        """Newest first. It is replaced as a whole, because the worker thread adds snapshots while
+        the event loop reads it."""
         try:
             self._directory.mkdir(modes.SUBDIRECTORY, exist_ok=True)
             self._load()
@@ -162,8 +165,7 @@ class DirectorySnapshotStorage:
 
     def _load(self) -> None:
         for path in self._directory.glob("*" + SNAPSHOT_SUFFIX):
-            # A kept snapshot that cannot be read (rot, a newer format) is of no use to anybody;
-            # it stays for whoever looks into it, and the others serve.
+            # Skip a snapshot that is corrupt or has a newer format. The file stays for inspection.
             with suppress(CoordError):
                 self._add(SnapshotFile(path))
 
@@ -177,7 +179,7 @@ class DirectorySnapshotStorage:
         return self._kept
 
     def read(self, checksum: bytes, offset: int, size: int) -> bytes | None:
-        """A piece of a kept snapshot; None if it is gone or cannot be read."""
+        """Part of a verified snapshot; None if it was deleted or cannot be read."""
         file = self._files.get(checksum)
         if file is None:
             return None
@@ -186,11 +188,11 @@ class DirectorySnapshotStorage:
         return None
 
     def check_sum(self, meta: SnapshotMeta) -> None:
-        """Compare the SHA-256."""
+        """Read a stored snapshot in full and verify its SHA-256."""
         self._files[meta.checksum].check_sum()
 
     def write(self, env: Environment, txn: ReadTxn) -> SnapshotMeta:
-        """Copy the state, describe it, make it durable, name it by its checksum."""
+        """Write the tree as ``txn`` sees it to a durable draft, named after its checksum."""
         assert isinstance(env, LmdbEnvironment)
         draft = self._directory / _DRAFT
         metadata = read_metadata(env, txn)
@@ -207,14 +209,14 @@ class DirectorySnapshotStorage:
         return written.meta
 
     def arrived(self, checksum: bytes) -> int:
-        """Size of the part file."""
+        """The number of bytes of a snapshot that have been received so far."""
         try:
             return self._part(checksum).stat().st_size
         except FileNotFoundError:
             return 0
 
     def append(self, checksum: bytes, data: bytes) -> None:
-        """Add to the part file; other part files are transfers that were given up."""
+        """Append received bytes. A new transfer deletes the files of abandoned ones."""
         part = self._part(checksum)
         try:
             if not part.exists():
@@ -226,14 +228,14 @@ class DirectorySnapshotStorage:
             raise StorageError(f"{part}: {error.strerror}") from error
 
     def sync(self, checksum: bytes) -> None:
-        """Flush the part file."""
+        """Make the received bytes durable."""
         try:
             sync_file(self._part(checksum))
         except OSError as error:
             raise StorageError(f"{self._part(checksum)}: {error.strerror}") from error
 
     def verify(self, meta: SnapshotMeta) -> TreeMetadata:
-        """Check the file in a child, then that it is the one announced."""
+        """Verify a written or received file in a child process, and check that it is ``meta``."""
         path = self._unverified(meta.checksum)
         self._check(path)
         file = SnapshotFile(path)
@@ -243,7 +245,7 @@ class DirectorySnapshotStorage:
         return file.metadata
 
     def keep(self, meta: SnapshotMeta) -> None:
-        """Give the file its final name."""
+        """Durably rename a verified file to its final name, and add it to ``kept``."""
         path = snapshot_path(self._directory, meta)
         try:
             self._unverified(meta.checksum).rename(path)
@@ -254,11 +256,11 @@ class DirectorySnapshotStorage:
         self._add(SnapshotFile(path))
 
     def discard(self, checksum: bytes) -> None:
-        """Remove what was written or has arrived."""
+        """Remove an unverified file, whether it was written here or received."""
         _remove(self._unverified(checksum))
 
     def discard_others(self, checksums: Collection[bytes]) -> None:
-        """Remove part files that nobody goes on with."""
+        """Remove the partly received files other than those in ``checksums``."""
         wanted = {self._part(checksum) for checksum in checksums}
         with suppress(OSError):
             for part in self._directory.glob("*" + _PART_SUFFIX):
@@ -266,12 +268,11 @@ class DirectorySnapshotStorage:
                     _remove_soon(part)
 
     def drop(self, meta: SnapshotMeta) -> None:
-        """Remove a kept snapshot."""
+        """Remove a verified snapshot."""
         self._forget(lambda known: known.checksum == meta.checksum)
         _remove_soon(snapshot_path(self._directory, meta))
 
     def close(self) -> None:
-        """Close the files."""
         self._forget(lambda _: True)
 
     def _forget(self, chosen: Callable[[SnapshotFile], bool]) -> None:
@@ -286,7 +287,8 @@ class DirectorySnapshotStorage:
         return self._directory / (checksum.hex() + _PART_SUFFIX)
 
     def _written(self, checksum: bytes) -> Path:
-        # Not a part file: the next start resumes those, and nobody would ever go on with this one.
+        # A part file survives a restart so that its transfer can resume. A local draft is never
+        # resumed, so it has a suffix that startup removes.
         return self._directory / (checksum.hex() + _DRAFT_SUFFIX)
 
     def _unverified(self, checksum: bytes) -> Path:
@@ -295,5 +297,5 @@ class DirectorySnapshotStorage:
 
 
 def snapshot_path(directory: Path, meta: SnapshotMeta) -> Path:
-    """Where a kept snapshot lies. ``directory``: that of the snapshots."""
+    """The path of a verified snapshot within the ``snapshots`` directory."""
     return directory / f"{meta.index:016d}-{meta.term}{SNAPSHOT_SUFFIX}"

@@ -27,7 +27,7 @@ class FormerCluster:
     session_wait_ms: int
     """How long clients may keep using their locks after the former cluster has stopped."""
     replaced: bool = False
-    """The checks of the first start have passed."""
+    """Whether the first start has completed its checks that the former cluster has stopped."""
 
 
 def read(directory: Path) -> FormerCluster | None:
@@ -52,7 +52,7 @@ def read(directory: Path) -> FormerCluster | None:
 
 
 def write(directory: Path, former: FormerCluster) -> None:
-    """Replace the record atomically; remove it once it has no use. Raises StorageError."""
+    """Replace the file atomically, or delete it if it is no longer needed. Raises StorageError."""
     path = directory / FILE_NAME
     draft = path.with_suffix(".draft")
     try:

@@ -97,7 +97,7 @@ class Loader:
         self._quota_paths: list[bytes] = []
         create_environment(self._scratch)
         with restore.open_machine(self._scratch):
-            pass  # It creates the tables and the state record.
+            pass  # Opening the machine creates the tables and the state record.
         self._env = open_environment(self._scratch, sync=False)
         self._tables = open_tables(self._env)
         self._txn = cast("LmdbWriteTxn", self._env.write())
@@ -133,7 +133,9 @@ class Loader:
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= records.BLOB
             self._blobs += 1
-            blob = blob_key(*divmod(self._blobs, 2**16))  # far below the first revision
+            # The revision in this key is far below the first real one, so later blobs cannot
+            # collide with it.
+            blob = blob_key(*divmod(self._blobs, 2**16))
             self._put(tables.blobs, blob, data)
             data = blob
         # Log time starts at the wall clock, so the part of a TTL that has passed counts.
@@ -161,7 +163,7 @@ class Loader:
         revision: int,
         random_bytes: Callable[[int], bytes],
     ) -> int:
-        """Complete the directory as that of ``own``, and return its revision.
+        """Complete the directory for the server ``own``, and return its revision.
 
         ``own`` is the only voter. ``others`` are listed as joining members: each gets the data and
         a vote when it starts with an empty directory. Incarnations are chosen here.
@@ -212,7 +214,7 @@ class Loader:
             self._txn, self._committed = cast("LmdbWriteTxn", self._env.write()), self.size
 
     def _count_quotas(self) -> None:
-        """ZooKeeper does not log changes of a quota's usage; it counts again at every start."""
+        """Compute each quota's usage. ZooKeeper does not log it, but recounts it at startup."""
         with restore.open_machine(self._scratch) as (env, machine):
             with env.write() as txn:
                 sessions = SessionBatch(SessionTable())

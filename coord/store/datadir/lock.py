@@ -19,14 +19,14 @@ LOCK_FILE = "lock"
 
 
 class DirectoryLock:
-    """Held from construction to ``release``, or to the end of a ``with`` block."""
+    """An exclusive lock, held from construction until ``release`` or the end of a ``with``."""
 
     def __init__(self, directory: Path) -> None:
         """Raises DirectoryInUseError if another process holds it, StorageError if the directory
         cannot be written."""
         path = directory / LOCK_FILE
         try:
-            # Python opens files so that children do not inherit them: no child keeps the lock.
+            # Child processes do not inherit the descriptor, so they cannot keep the lock.
             self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
         except OSError as error:
             raise StorageError(f"{path}: {error.strerror}") from error
@@ -41,13 +41,12 @@ class DirectoryLock:
         self.release()
 
     def release(self) -> None:
-        """Let the next process in."""
         os.close(self._fd)
 
 
 @contextmanager
 def reading(directory: Path) -> Iterator[None]:
-    """Keep servers out of the directory without writing to it.
+    """Hold a shared lock, which keeps servers from starting, without writing to the directory.
 
     Raises DirectoryInUseError, StorageError.
     """

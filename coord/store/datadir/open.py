@@ -47,11 +47,12 @@ __all__ = ["MemberStore", "StoreOptions", "open_member_store"]
 
 LOG: Final = "log"
 INCARNATION_BYTES: Final = 7
-"""Fits a signed 64-bit integer; two directories collide once in 2⁵⁶."""
+"""An incarnation fits a signed 64-bit integer. Two directories collide with probability 2⁻⁵⁶."""
 _LOG_MAP_BYTES_MIN: Final = 8 << 30
 """While a snapshot is sent the log keeps up to 4 GiB, however small the tree is."""
 _HISTORY_MAP_BYTES: Final = 8 << 30
-"""The quota leaves history out. It is cut every 1,024 entries, which may hold as much."""
+"""Map space for history, which the quota does not count. History is trimmed every 1,024 entries,
+and those entries can add this much."""
 
 
 def open_member_store(
@@ -63,17 +64,17 @@ def open_member_store(
     check_snapshot: Callable[[Path], None] = verify_in_child,
     check_log: Callable[[Path], None] = verify_log_in_child,
 ) -> MemberStore:
-    """Open the directory, making what is missing in a new one, and rebuild the tree if it cannot
-    be trusted. May take as long as copying the tree does.
+    """Open the store, and initialise the directory if it is new.
 
-    If something is held against the directory (``CorruptionMarker``), a child process examines the
-    log before it is opened, and the tree is built anew.
+    A tree that is unsafe to use is rebuilt, which takes as long as copying it. If the
+    ``CorruptionMarker`` is set, a child process verifies the log before it is opened, and the tree
+    is always rebuilt.
 
-    Replaceable in tests: ``free_bytes`` of the file system, ``boot_id`` of the machine,
-    ``check_snapshot``, ``check_log``.
+    Tests can replace the file system's ``free_bytes``, the machine's ``boot_id``,
+    ``check_snapshot`` and ``check_log``.
 
-    Raises DirectoryInUseError; ForeignDataError if it is another node's; NewerFormatError;
-    CorruptionError, which names file, table and key; StorageError for everything else.
+    Raises DirectoryInUseError, NewerFormatError, ForeignDataError if the directory belongs to
+    another server, CorruptionError with the file, table and key, or StorageError.
     """
     _make_directory(directory)
     if not options.allow_remote_file_system:
@@ -122,15 +123,16 @@ def open_member_store(
 
 
 def _make_directory(directory: Path) -> None:
-    """Make the directory, durably: what is durable in it is lost if its own name is."""
+    """Create the directory and sync its parents. If a crash lost the directory's own entry, the
+    synced files in it would be lost too."""
     if environment_exists(directory / LOG):
         return
     made = [parent for parent in directory.parents if not parent.exists()]
     try:
         directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
-        # Also that of a directory which exists: whoever made it may have been stopped right here.
+        # Sync even if the directory existed, since an earlier start may have crashed at this point.
         for parent in (directory, *made):
-            # One that may be passed and not read cannot be synced by us.
+            # A parent without read permission cannot be opened for a sync.
             with suppress(PermissionError):
                 sync_directory(parent.parent)
     except OSError as error:
@@ -138,7 +140,8 @@ def _make_directory(directory: Path) -> None:
 
 
 def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
-    """Opening writes: it moves the log's last commits into LMDB. The guard looks only later."""
+    """Free space before the log is opened. Opening checkpoints the redo file, which needs space,
+    and the ``SpaceGuard`` does not exist yet."""
     remove_leftovers(directory)
     if free_bytes() < reserve.size // 2:
         reserve.give_up()
@@ -153,13 +156,15 @@ def _open_log(directory: Path, options: StoreOptions) -> Environment:
     path = directory / LOG
     if not environment_exists(path):
         if any(directory.glob(TREE_PREFIX + "[0-9]*")) or (directory / SNAPSHOTS).exists():
-            # Its votes and entries are gone, so this member's word is no longer what it was.
+            # The server has lost its votes and acknowledged entries, so it must not start as if it
+            # were new.
             raise CorruptionError(f"{path}: missing, though the directory was in use")
         number = 1 + int.from_bytes(options.random_bytes(INCARNATION_BYTES), "big")
         identity = Identity(options.node_id, Incarnation(number))
         create_environment(path, meta=format_records(identity))
-    # The log reaches back to the older of two snapshots, so it outgrows the tree. All members would
-    # end at a full map, for good. Address space costs nothing, but some machines have only 512 GiB.
+    # The log is kept back to the older of two snapshots, so it can outgrow the tree. A full map
+    # would stop all members permanently, so the map is generous. It cannot be unlimited, because
+    # some machines have only 512 GiB of address space.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
     return open_log(path, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
 

@@ -23,13 +23,13 @@ from coord.store.engine.durability import sync_all
 
 ORIGIN_FILE: Final = "origin"
 _GET_GENERATION: Final = 0x80087601
-"""FS_IOC_GETVERSION. Unlike inode numbers, it is not reused: a directory that is removed and copied
-back often gets the same numbers."""
+"""FS_IOC_GETVERSION, which reads an inode's generation. The inode number alone is not enough,
+because a directory that is removed and copied back often gets the same numbers."""
 _NAME: Final = re.compile(rb"\d+ \d+\n")
 
 
 def is_copy(directory: Path) -> bool:
-    """The file is another one than it says."""
+    """Whether ``origin`` names an inode other than its own. False if it is missing or malformed."""
     try:
         said, name = _look(directory)
     except OSError:
@@ -38,7 +38,7 @@ def is_copy(directory: Path) -> bool:
 
 
 def claim(directory: Path) -> None:
-    """From now on this directory is the original. What cannot be written proves nothing later."""
+    """Mark this directory as the original. A failure to write the file is ignored."""
     with suppress(OSError):
         said, name = _look(directory)
         if said == name:
@@ -50,7 +50,7 @@ def claim(directory: Path) -> None:
 
 
 def _look(directory: Path) -> tuple[bytes, bytes]:
-    """What the file says, and what it should."""
+    """The contents of ``origin``, and the contents that match its actual inode."""
     with (directory / ORIGIN_FILE).open("rb") as file:
         return file.read(), _name_of(file.fileno())
 

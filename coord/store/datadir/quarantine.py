@@ -41,8 +41,8 @@ _STAYS: Final = frozenset({LOCK_FILE, RESERVE_FILE, REVOKED_FILE, QUARANTINE})
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One part of the directory. ``problem``: "" if it is sound. ``will_rebuild``: it is not used
-    as it is, but the next start can do without."""
+    """The result of checking a log, tree or snapshot. ``problem`` is "" if it is intact.
+    ``will_rebuild`` marks a tree that needs no repair, because the next start replaces it."""
 
     path: Path
     problem: str = ""
@@ -51,22 +51,22 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """``lost_because``: why this directory cannot be used any more, whatever is done to it; its
-    node must join its peers anew. "": it can."""
+    """The result of checking a directory. If it is beyond repair, ``lost_because`` gives the
+    reason, and its server must rejoin the cluster as a new incarnation."""
 
     findings: tuple[Finding, ...]
     lost_because: str = ""
     cluster_id: bytes = b""
-    """Whose data it is; empty if nothing sound says so."""
+    """The cluster that the data belongs to; empty if no intact file records it."""
 
     @property
     def damaged(self) -> tuple[Finding, ...]:
-        """Parts with a problem that only moving them away solves."""
+        """The parts that must be moved to quarantine."""
         return tuple(f for f in self.findings if f.problem and not f.will_rebuild)
 
 
 def holds_data(directory: Path) -> bool:
-    """A node has lived here."""
+    """Whether the directory contains a log, a tree or a snapshot directory."""
     return any(
         found
         for pattern in (LOG, TREE_PREFIX + "*", SNAPSHOTS)
@@ -84,16 +84,18 @@ def _cluster_of(snapshots: list[Finding]) -> bytes:
 
 
 class DirectoryDoctor:
-    """Examines and clears one directory, whose lock its caller holds. ``on_part`` is called with
-    the path of each part before it is read, which may take a while."""
+    """Checks a directory and quarantines its corrupt parts. The caller must hold the lock.
+
+    ``on_part`` is called with each part's path before it is read, which may take a while.
+    """
 
     def __init__(self, directory: Path, on_part: Callable[[Path], None] = lambda _: None) -> None:
         self._directory = directory
         self._on_part = on_part
 
     def examine(self) -> Diagnosis:
-        """Read everything. Raises NewerFormatError if a newer version wrote some of it,
-        StorageError if something cannot be read or checked."""
+        """Check every part. Raises NewerFormatError if a newer release wrote one of them, or
+        StorageError if one cannot be read or checked."""
         try:
             return self._examine()
         except NewerFormatError as error:
@@ -113,7 +115,7 @@ class DirectoryDoctor:
             env.close()
 
     def _beside(self, log: RaftLog, found: Finding, snapshots: list[Finding]) -> Diagnosis:
-        """With a log that is sound by itself."""
+        """Check the tree and the snapshots against a log that has passed its own checks."""
         tree = self._tree(log)
         findings = (found, *([tree] if tree is not None else []), *snapshots)
         lost = ""
@@ -136,7 +138,7 @@ class DirectoryDoctor:
         return Finding(path)
 
     def _tree(self, log: RaftLog) -> Finding | None:
-        """The tree that the next start would open; None if there has never been one."""
+        """Check the tree that the next start would open; None if there has never been one."""
         shutdown_marker = log.shutdown_marker
         if shutdown_marker.generation == 0:
             return None
@@ -172,7 +174,7 @@ class DirectoryDoctor:
 
     @staticmethod
     def _continues(snapshot: Finding, log: RaftLog) -> bool:
-        """The tree can be rebuilt from this snapshot and the log."""
+        """Whether the tree can be rebuilt from this snapshot and the log."""
         if snapshot.problem:
             return False
         file = SnapshotFile(snapshot.path)
@@ -180,10 +182,14 @@ class DirectoryDoctor:
         return log.term(Index(file.meta.index)) == file.meta.term
 
     def clear(self, diagnosis: Diagnosis) -> Path:
-        """Move what is damaged away: all of it if the directory is lost, so that its node starts
-        as a new one. Returns where it lies now. Raises StorageError."""
+        """Move the damaged parts to a new quarantine directory, and return its path.
+
+        If the directory is beyond repair, all data is moved, so that the server starts as a new
+        incarnation. Raises StorageError.
+        """
         if diagnosis.lost_because:
-            # The log first, durably: one without what tells against it might be believed.
+            # Move the log first, durably. Otherwise a crash could leave the log without the files
+            # that prove it incomplete, and the next start would accept it.
             parts = [p for p in self._directory.iterdir() if p.name not in _STAYS]
             doomed = sorted(parts, key=lambda path: path.name != LOG)
         else:

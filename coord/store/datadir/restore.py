@@ -73,10 +73,11 @@ from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 
 SESSION_WAIT_MS_MIN: Final = 10_000
-"""The client's default session timeout: sessions may have opened after the source's last entry."""
+"""The shortest default wait before a restored server serves. It is the client's default session
+timeout, because sessions may have opened after the source's last entry."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
-"""JSON holds it."""
+"""Small enough for a JSON number to represent a history id exactly."""
 _REPLAY_BYTES: Final = 4 << 20
 IS_EMPTY_WITH: Final = frozenset({LOCK_FILE, REVOKED_FILE, "lost+found"})
 _LIMITS: Final = ApplyLimits(history_entries=0)
@@ -84,7 +85,7 @@ _LIMITS: Final = ApplyLimits(history_entries=0)
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What was made. ``found_term``, ``found_index``: the last entry of the source."""
+    """The result of a restore. ``found_term`` and ``found_index`` name the source's last entry."""
 
     member: Member
     cluster_id: bytes
@@ -97,7 +98,7 @@ class Restored:
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """The source after its last entry."""
+    """The state of the source after its last entry has been applied."""
 
     cluster_id: bytes
     term: int
@@ -116,13 +117,14 @@ def restore(
     session_wait_ms: int | None = None,
     isolated: bool = False,
 ) -> Restored:
-    """Make ``directory`` that of the only member of a new cluster. ``source``: a backup, or the
-    directory of a member that is down; it is not changed. ``node_id``: the member's; unless given,
-    the source's own, or the first of the backup's members. ``isolated``: the new cluster is a copy
-    and does not replace the source's.
+    """Create the data directory of the only member of a new cluster.
 
-    Raises ForeignDataError if there is anything in ``directory``, CorruptionError if the source is
-    damaged, ConfigError if no safe revision is known, DirectoryInUseError, StorageError.
+    ``source`` is a backup or a stopped server's directory, and is not changed. ``node_id`` defaults
+    to the id of that server, or of the backup's first member. With ``isolated``, the new cluster is
+    a copy that does not replace the source's cluster.
+
+    Raises ForeignDataError if ``directory`` is not empty, CorruptionError if the source is damaged,
+    ConfigError if no safe revision is known, DirectoryInUseError or StorageError.
     """
     require_empty(directory, "restore")
     with DirectoryLock(directory), _read(source) as (base, log):
@@ -160,7 +162,8 @@ def restore(
 
 
 def require_empty(directory: Path, verb: str) -> None:
-    """Create the directory if it is missing. Raises ForeignDataError, StorageError."""
+    """Create the directory if it is missing. Raises ForeignDataError unless it is empty, or
+    StorageError."""
     try:
         directory.mkdir(modes.DATA_DIRECTORY, parents=True, exist_ok=True)
         sync_directory(directory.parent)
@@ -175,7 +178,7 @@ def require_empty(directory: Path, verb: str) -> None:
 
 
 def _keep_revocations(source: Path, target: Path) -> None:
-    """Add the source's lists to any that the new directory has. A backup has none."""
+    """Append the source's revocation lists to those of the new directory. A backup has none."""
     try:
         if source.exists():
             lists = source.read_bytes()
@@ -200,13 +203,13 @@ def make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotM
     identity = format_records(Identity(member.id, member.incarnation))
     create_environment(directory / LOG, map_bytes=MAP_BYTES, meta=[*identity, *records])
     with closing(open_environment(directory / LOG, sync=True)) as env:
-        env.table("log")  # A read-only check cannot create it, and would report damage.
+        env.table("log")  # A read-only check cannot create the table, and would report damage.
 
 
 def _initial_member(
     members: Membership, node_id: NodeId, random_bytes: Callable[[int], bytes]
 ) -> Member:
-    """Under the addresses that the old cluster knew, as a directory that it did not."""
+    """The restored member, with its addresses from the old cluster and a new incarnation."""
     incarnation = Incarnation(1 + int.from_bytes(random_bytes(INCARNATION_BYTES), "big"))
     known = members.find(node_id) or Member(node_id, incarnation)
     return Member(node_id, incarnation, peer=known.peer, client=known.client, http=known.http)
@@ -217,7 +220,8 @@ def _initial_member(
 
 @contextmanager
 def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
-    """A verified snapshot to begin with (None: with nothing), and the log that goes on from it."""
+    """Open the source as a verified snapshot and the log that continues it. A backup has no log,
+    and a log that starts at entry 1 needs no snapshot."""
     if not source.is_dir():
         verify_in_child(source)
         yield SnapshotFile(source), None
@@ -235,7 +239,8 @@ def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
 
 
 def _newest_snapshot(source: Path, log: RaftLog) -> SnapshotFile | None:
-    """The newest from which the log goes on; None if it begins with the first entry."""
+    """The newest intact snapshot that the log continues. Returns None if there is none and the log
+    starts at entry 1. Raises CorruptionError if there is none and it starts later."""
     problem = "no snapshot exists"
     for path in sorted((source / SNAPSHOTS).glob("*" + SNAPSHOT_SUFFIX), reverse=True):
         try:
@@ -297,8 +302,12 @@ def open_machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
 
 
 def _replay(scratch: Path, log: RaftLog | None) -> _Source:
-    """Apply all that the log holds: of its last entries nobody knows any more which of them were
-    acknowledged. Then go on with empty ones until sessions are folded and history is dropped."""
+    """Apply the whole log to the tree in ``scratch``, and drop its history.
+
+    Entries that may be uncommitted are applied too, because it is no longer known which of them
+    were acknowledged to clients. No-ops then advance the tree to the next session checkpoint, where
+    the sessions are written to the tree and history is dropped.
+    """
     with open_machine(scratch) as (_, machine):
         while log is not None and machine.applied_index < log.last_index():
             first = Index(machine.applied_index + 1)

@@ -2,8 +2,8 @@
 
 Revisions are fencing tokens, so the new cluster must start above every revision issued so far. A
 backup does not record what happened after it was taken, including earlier restores of the same
-file. The wall clock does order them: it is converted to revisions at a rate that no cluster
-reaches, so every running cluster stays behind it.
+file. The start is therefore derived from the wall clock, at a rate of revisions per second that no
+cluster reaches. Every running cluster stays below that number.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from coord.model.limits import SESSION_FOLD_ENTRIES
 
 REVISIONS_PER_MS: Final = 1_024
 START_REVISION_MAX: Final = (1 << 53) - (1 << 47)
-"""Leaves 44 years at 100,000 writes a second below 2^53, the limit of exact JSON integers. The
-clock reaches it in 2244."""
+"""This leaves 44 years at 100,000 writes a second below 2^53, the limit of exact JSON integers. The
+revision derived from the clock reaches it in the year 2244."""
 
 
 def clock_revision(wall_ms: int) -> int:

@@ -27,7 +27,7 @@ _CHECKS = ("log", "tree")
 
 
 def verify_environment(kind: str, directory: Path, *, live: bool = False) -> None:
-    """Raise CorruptionError unless the environment is whole. ``kind``: "log" or "tree"."""
+    """Raise CorruptionError unless the environment is intact. ``kind`` is "log" or "tree"."""
     file = directory / DATA_FILE
     if not live:
         _refuse(file, structural_problems(file))
@@ -55,14 +55,13 @@ def _refuse(file: Path, problems: list[str]) -> None:
 
 
 def verify_environment_in_child(kind: str, directory: Path, *, live: bool = False) -> None:
-    """The same in a child process. Raises CorruptionError, StorageError if it could not be
-    run."""
+    """Run ``verify_environment`` in a child process. Raises as ``check_process.judge`` does."""
     flags = ["--live"] if live else []
     check_in_child(directory / DATA_FILE, __name__, kind, str(directory), *flags)
 
 
 def verify_log_in_child(directory: Path) -> None:
-    """The check of a log that nobody uses, in a child process."""
+    """Verify, in a child process, a log that no server is using."""
     verify_environment_in_child("log", directory)
 
 

@@ -27,7 +27,7 @@ from coord.store.tables.tree_metadata import check_metadata
 
 
 def verify(path: Path) -> SnapshotFile:
-    """Raise CorruptionError unless the file is a whole and consistent snapshot."""
+    """Return the opened snapshot, or raise CorruptionError if it is incomplete or inconsistent."""
     file = SnapshotFile(path)
     with ExitStack() as on_failure:
         on_failure.callback(file.close)
@@ -42,8 +42,7 @@ def verify(path: Path) -> SnapshotFile:
 
 
 def verify_in_child(path: Path) -> None:
-    """Run the check as a child process and wait for it. Raises CorruptionError with what it
-    said, or if it died of what it found; StorageError if it could not be run."""
+    """Run ``verify`` in a child process. Raises as ``check_process.judge`` does."""
     check_in_child(path, __name__, str(path))
 
 
