@@ -10,21 +10,21 @@ from coord.model.steps import Steps
 
 
 class AclLoader:
-    """Shared by all readers of one tree.
+    """Decodes long ACLs in steps, for all readers of one tree.
 
-    Long ACLs are decoded one at a time, and every request that waits advances the oldest. A crowd
-    therefore decodes an ACL once, and only one is partly decoded.
+    Long ACLs are decoded one at a time, and every waiting request advances the oldest load.
+    Concurrent requests therefore decode an ACL only once, and at most one ACL is partly decoded.
     """
 
     def __init__(self) -> None:
         self._bytes = 0
-        """Checked since the last pause."""
+        """The cost, in bytes, of the ACLs checked since the last pause."""
         self._last = b""
-        """The last ACL of up to a KiB. Neighbouring znodes usually share one."""
+        """The previous ACL, if it was at most 1 KiB. Neighbouring znodes usually share an ACL."""
         self._loads: dict[bytes, Iterator[bool]] = {}
 
     def load(self, packed: bytes) -> Steps[None]:
-        """The pauses that must precede a check of a stored ACL. The check is then quick."""
+        """Prepare a stored ACL in steps, so that a check made directly afterwards is quick."""
         if len(packed) <= UNPACED_BYTES_MAX:
             return
         self._bytes += max(0 if packed == self._last else loading_bytes(packed), len(packed) >> 5)
@@ -40,4 +40,6 @@ class AclLoader:
             if next(self._loads[oldest]) and self._loads.pop(oldest) is own:
                 return
             yield
-        next(own)  # Another request has finished it, and later loads may have evicted it since.
+        # Another request finished this load. Cache the ACL again, in case it has been evicted
+        # since.
+        next(own)

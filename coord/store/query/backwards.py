@@ -19,7 +19,7 @@ class Earlier(NamedTuple):
     previous: int
     """The revision of the path's change before this one, or 0."""
     old_acl: bytes | None
-    """Packed; None if this change created the znode."""
+    """The packed ACL before the change; None if this change created the znode."""
     is_delete: bool
     is_ephemeral: bool
 
@@ -27,8 +27,11 @@ class Earlier(NamedTuple):
 def changes_backwards(
     new_journal: Callable[[], JournalReader], root: str, newest: int
 ) -> Iterator[Earlier | None]:
-    """The changes up to revision ``newest`` whose paths start with ``root``. Commits may happen
-    after any item, and None is only such a pause. It ends where history does."""
+    """Yield the retained changes up to revision ``newest`` whose paths start with ``root``.
+
+    The caller may pause after any item, and entries may be applied meanwhile. An item of None only
+    offers such a pause.
+    """
     prefix = root.encode()
     while newest > (journal := new_journal()).floor:
         start = block_of(newest) * JOURNAL_BLOCK_ENTRIES

@@ -8,7 +8,7 @@ from coord.store.apply.state_machine import StateMachine
 
 
 class TreeCounts(NamedTuple):
-    """A tree in numbers. ``data_bytes``: keys and records, all but those of history."""
+    """The size of a tree. ``data_bytes`` counts keys and records, excluding history."""
 
     nodes: int
     ephemerals: int
@@ -16,5 +16,5 @@ class TreeCounts(NamedTuple):
 
 
 def tree_counts(machine: StateMachine) -> TreeCounts:
-    """Counts as of the last commit."""
+    """The counts after the last applied batch."""
     return TreeCounts(machine.node_count, machine.ephemeral_count, machine.data_bytes)

@@ -21,13 +21,13 @@ KEPT_ROWS_MAX: Final = 128
 KEPT_ROWS_MIN: Final = 4
 """One step needs up to three rows at once, and would never finish if they evicted each other."""
 FREED_AT_ONCE: Final = 5_000
-"""Changes. The row that exceeds this is the last of its step."""
+"""The number of changes to free in one step. Rows are freed whole, so a step can exceed it."""
 _CHANGE_BYTES: Final = 200
 """The memory of a decoded change, besides its records."""
 
 
 class BudgetSpentError(Exception):
-    """The request must end. Repeating the step continues the decoding."""
+    """The request has used up its budget. A later request continues the decoding."""
 
 
 class DecodedRow:
@@ -36,7 +36,7 @@ class DecodedRow:
     def __init__(self, changes: Iterator[ChangeRow]) -> None:
         self.changes: list[ChangeRow] = []
         self.last_acls: dict[str, bytes] = {}
-        """The packed ACL of each deleted znode. A row can delete a path twice."""
+        """The packed ACL of each deleted znode. If a row deletes a path twice, the last counts."""
         self.size = 0
         self.is_complete = False
         self._rest = changes
@@ -69,9 +69,10 @@ def forget_rows(kept: dict[int, DecodedRow]) -> Iterator[None]:
 
 
 class BudgetedHistory:
-    """One request's ``TreeView`` and journal. Its methods raise BudgetSpentError.
+    """One request's ``TreeView`` and journal, with a budget for decoding large rows.
 
-    The reader keeps the large rows between requests, by revision, least recently used first.
+    Methods raise BudgetSpentError when the budget runs out. The work is not lost, because the
+    reader caches large rows between requests, by revision, least recently used first.
     """
 
     def __init__(self, reader: TreeReader, budget: int) -> None:
@@ -81,35 +82,29 @@ class BudgetedHistory:
         self._left = budget
 
     def changes(self, row: Row) -> list[ChangeRow]:
-        """All changes of a row."""
         return self._decoded(row).changes
 
     def acl(self, path: str) -> tuple[tuple[Acl, ...], bytes] | None:
-        """As ``TreeReader.acl``."""
         return self._reader.acl(path)
 
     def look(self, path: str, after: str, limit: int) -> tuple[list[tuple[str, bytes]], bool]:
-        """As ``TreeReader.look``."""
         return self._reader.look(path, after, limit)
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
-        """As ``TreeReader.last_acl``."""
         packed = self.last_packed_acl(path)
         return None if packed is None else acls.unpack(packed)
 
     def packed_acl(self, path: str) -> bytes | None:
-        """As ``TreeReader.packed_acl``."""
         return self._reader.packed_acl(path)
 
     def last_packed_acl(self, path: str) -> bytes | None:
-        """As ``TreeReader.last_packed_acl``."""
+        """As ``TreeReader.last_packed_acl``, but decoding the delete counts against the budget."""
         if (packed := self.packed_acl(path)) is not None:
             return packed
         row = self.journal.row_at(self._reader.last_revision(path))
         return None if row is None else self._decoded(row).last_acls.get(path)
 
     def load_last_acl(self, path: str) -> Iterator[None]:
-        """As ``TreeReader.load_last_acl``."""
         return self._reader.acl_loader.load(self.last_packed_acl(path) or b"")
 
     def _decoded(self, row: Row) -> DecodedRow:
@@ -123,7 +118,9 @@ class BudgetedHistory:
             if self._left <= 0:
                 raise BudgetSpentError
             decoded = decoded or DecodedRow(changes_on_demand(self._reader.journal, row))
-            self._kept.pop(row.revision, None)  # After an error it would appear to be complete.
+            # Uncache the row while it is decoded. An error ends its iterator, so the row would look
+            # complete to the next request.
+            self._kept.pop(row.revision, None)
             self._left -= decoded.advance(self._left)
         self._keep(row.revision, decoded)
         if not decoded.is_complete:

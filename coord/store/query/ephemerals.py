@@ -17,7 +17,7 @@ READ_AT_ONCE: Final = 1_000
 def owned_in_steps(
     reader: Callable[[], TreeReader], session: int
 ) -> Generator[None, None, list[str]]:
-    """``TreeReader.owners``. The pages may be read at different revisions."""
+    """As ``TreeReader.owners``, but in steps. The pages may be read at different revisions."""
     paths, cursor = reader().owned_page(session, b"", READ_AT_ONCE)
     while cursor and len(paths) < EPHEMERALS_LISTED_MAX:
         yield

@@ -1,4 +1,12 @@
-"""Reads the journal: the history of one path, or all changes after a revision."""
+"""Reads the journal: the history of one path, or all changes after a revision.
+
+A row describes one log entry. A row with many changes is *spilled*: its changes are stored in
+separate records (see ``journal_rows``).
+
+A ``JournalReader`` is valid only until the next batch is applied. Functions that pause therefore
+take ``new_journal``, call it again after a pause, and check that the revisions they need have not
+been trimmed. Work is measured in bytes read, plus the weights below.
+"""
 
 from __future__ import annotations
 
@@ -38,28 +46,29 @@ from coord.store.tables.znode_record import (
 
 _ACL: Final = int(ChangeKind.ACL)
 DECODED_BYTES: Final = 64 * 1_024
-"""Of a row's changes at a time. The end of one session can have made 50,000."""
+"""The bytes of changes that are decoded at once. Ending one session can make 50,000 changes."""
 SKIPPED_MAX: Final = 500
-"""Changes of a path passed over to find where its history is to begin."""
+"""The most changes of a path that are skipped to find the start of a history page."""
 CHANGE_WEIGHT: Final = 4_096
-"""What decoding or describing a change counts toward SEARCHED_BYTES."""
+"""The work of decoding or describing one change."""
 IDENTITY_WEIGHT: Final = 128
-"""The same for each identity of its writer."""
+"""The additional work of describing a change, for each identity of its writer."""
 ROW_WEIGHT: Final = 512
-"""The same for decoding a row. Skipping one counts a quarter of this."""
+"""The work of decoding one row. Skipping a row costs a quarter of this."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
-"""Of the journal, in one step of a search."""
+"""The work after which a search pauses."""
 SUMMARY_WORK_MAX: Final = 4 * SEARCHED_BYTES
-"""Of one ``summaries_after`` with ``entry_max``."""
+"""The limit on the work of one ``summaries_after`` call that has an ``entry_max``."""
 
 Former = tuple[bytes, bytes, bytes]
 """(data, packed Stat, packed ACL) of a znode before a change."""
 Unread = dict[int, tuple[bytes, bytes]]
-"""By ``id`` of a Change, the blob keys of its new and old value; b"" where nothing is left out."""
+"""The values that were not read. Maps the ``id`` of a Change to the blob keys of its new and old
+value, with b"" for a value that was not left out."""
 
 
 class ChangeSummary(NamedTuple):
-    """A change, briefly. ``old``: packed Stat before; None: the node did not exist."""
+    """A change without its values. ``old`` is the earlier packed Stat, or None for a create."""
 
     revision: int
     path: str
@@ -68,7 +77,7 @@ class ChangeSummary(NamedTuple):
 
 
 class JournalReader:
-    """The journal as one read transaction sees it. ``floor``: rows above this are kept."""
+    """The journal as one read transaction sees it. Only revisions above ``floor`` are retained."""
 
     __slots__ = ("_block", "_rows", "_tables", "_txn", "floor", "spilled_bytes", "work")
 
@@ -77,12 +86,12 @@ class JournalReader:
         self._tables = tables
         self.floor = floor
         self.spilled_bytes = 0
-        """Read so far from the records of entries with many changes."""
+        """The bytes read so far from the records of spilled rows."""
         self.work = 0
         """The bytes of all journal records read so far, plus the weight of their rows."""
         self._block = -1
         self._rows: dict[int, memoryview] = {}
-        """Of that block, by revision: the next one asked for is often near."""
+        """The undecoded rows of ``_block``, by revision. Lookups often hit the same block."""
 
     def row_at(self, index: int) -> Row | None:
         """The row of an entry; None if it was trimmed or never had one."""
@@ -129,11 +138,11 @@ class JournalReader:
             block += 1
 
     def changes(self, row: Row) -> list[ChangeRow]:
-        """The row's changes, wherever they lie."""
+        """All changes of a row, including spilled ones."""
         return changes_of(row, self._spilled)
 
     def each_change(self, row: Row) -> Iterator[ChangeRow]:
-        """The same, read and decoded as they are asked for."""
+        """As ``changes``, but read and decoded lazily."""
         if not row.spilled:
             return iter(self.changes(row))
         return chain.from_iterable(map(_in_pieces, self.records(row)))
@@ -143,11 +152,11 @@ class JournalReader:
         return (self.record(row, number) for number in range(row.spilled or 1))
 
     def record(self, row: Row, number: int) -> bytes:
-        """One of ``records``."""
+        """Item ``number`` of ``records(row)``."""
         return self._spilled(spill_key(row.revision, number)) if row.spilled else row.tail
 
     def data_of(self, record: bytes | None) -> bytes | None:
-        """The data of a node as a row holds it, or None."""
+        """The value of a znode record from a row, read from its blob if it has one."""
         if record is None:
             return None
         node = Node.of(record)
@@ -180,8 +189,8 @@ def _packed_rows(body: bytes) -> Iterator[tuple[int, memoryview]]:
 
 
 def changes_on_demand(new_journal: Callable[[], JournalReader], row: Row) -> Iterator[ChangeRow]:
-    """A row's changes, reading each record when it is reached. Commits may happen meanwhile.
-    Raises CompactedError if they trim a record that is still needed."""
+    """Yield a row's changes, reading each record only when it is reached. Entries may be applied
+    meanwhile. Raises CompactedError if they trim a record that is still needed."""
     yield from unpack_changes(row.tail)
     for number in range(row.spilled):
         journal = new_journal()
@@ -194,7 +203,7 @@ def _in_pieces(packed: bytes) -> Iterator[ChangeRow]:
 
 
 def pieces_of(packed: bytes) -> Iterator[bytes]:
-    """Consecutive changes, cut after every DECODED_BYTES."""
+    """Split packed changes into pieces of about DECODED_BYTES, at the boundaries of changes."""
     start = 0
     while start < len(packed):
         end, enough = start, min(len(packed), start + DECODED_BYTES)
@@ -210,8 +219,8 @@ def changes_after(
 ) -> Iterator[Change]:
     """Changes of the revisions after ``revision`` and up to ``until``, in order.
 
-    Stops between two revisions once ``limit`` changes (0: no limit) have been given.
-    Raises CompactedError if some of them may have been trimmed.
+    Stops at the end of the revision in which ``limit`` changes are reached, unless it is 0. Raises
+    CompactedError if some of the changes may have been trimmed.
     """
     _require_kept(journal, revision)
     given = 0
@@ -271,8 +280,11 @@ def _require_kept(journal: JournalReader, revision: int) -> None:
 def summaries_after(
     journal: JournalReader, revision: int, limit: int, entry_max: int = 0
 ) -> Iterator[ChangeSummary]:
-    """As ``changes_after``, without the data of nodes. With ``entry_max``, it raises LimitError
-    instead of decoding a large entry that has more changes, or of exceeding SUMMARY_WORK_MAX."""
+    """As ``changes_after``, but without values, and a ``limit`` of 0 yields nothing.
+
+    With ``entry_max``, raises LimitError instead of decoding a spilled row with more changes than
+    that, or of exceeding SUMMARY_WORK_MAX.
+    """
     _require_kept(journal, revision)
     given = 0
     for row in journal.rows_after(revision):
@@ -286,7 +298,7 @@ def summaries_after(
 
 
 def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
-    size = 0  # Decoding reads the records again.
+    size = 0  # The records count twice, because decoding will read them again.
     for packed in journal.records(row):
         size += len(packed)
         if row.spilled:
@@ -299,8 +311,11 @@ def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
 def summary_page(
     new_journal: Callable[[], JournalReader], revision: int
 ) -> tuple[int, Iterator[ChangeSummary]]:
-    """(last revision, changes) of the next few rows; ``revision`` if there is none. The changes are
-    read as in ``changes_on_demand``. Raises CompactedError."""
+    """Return (last revision, changes) for the next few rows after ``revision``.
+
+    If there are no more rows, the last revision is ``revision`` itself. The changes are read as in
+    ``changes_on_demand``. Raises CompactedError.
+    """
     journal = new_journal()
     _require_kept(journal, revision)
     rows = []
@@ -319,8 +334,11 @@ def _summarize(revision: int, change: ChangeRow) -> ChangeSummary:
 def node_before(
     new_journal: Callable[[], JournalReader], path: str, revision: int
 ) -> Generator[None, None, Former | None]:
-    """A znode as the entry ``revision``, which changed it, found it; None: there was none. Commits
-    may happen during the pauses. Raises CompactedError."""
+    """Return a znode as it was just before ``revision``, or None if it did not exist.
+
+    That revision must have changed the znode. Entries may be applied during the pauses. Raises
+    CompactedError.
+    """
     walk = _Walk(new_journal)
     change = yield from walk.first_change(path, revision)
     yield from walk.spend(0)
@@ -342,13 +360,17 @@ def history_of(
     before: int | None,
     read_bytes_max: int = 0,
 ) -> Iterator[dict[str, Any] | None]:
-    """What happened to a path, newest first, following the links from revision ``head``. Values
-    are read as they are asked for. None marks a pause, during which commits may happen.
+    """Yield the changes of a path, newest first.
 
-    Raises BadArgumentsError before any change if ``before`` did not change the path and is too far
-    back to be found, and CompactedError if a revision is trimmed while it is read. With
-    ``read_bytes_max``, raises LimitError instead of reading another revision after so many bytes of
-    large entries."""
+    ``head`` is the path's newest revision, and each change names the previous one. With ``before``,
+    only older revisions are yielded. Values are read lazily. An item of None marks a pause, during
+    which entries may be applied.
+
+    Raises BadArgumentsError, before the first change, if ``before`` did not change the path and is
+    more than SKIPPED_MAX changes back. Raises CompactedError if a revision is trimmed while it is
+    read. With ``read_bytes_max``, raises LimitError instead of starting another revision once more
+    bytes than that have been read from spilled rows.
+    """
     walk = _Walk(new_journal)
     if before is not None:
         previous = yield from walk.previous(path, before)
@@ -387,9 +409,12 @@ def history_of(
 def page_start(
     new_journal: Callable[[], JournalReader], path: str, head: int, before: int
 ) -> Generator[None, None, int]:
-    """An equivalent ``before`` for which ``history_of`` has nothing to search: the oldest revision
-    from ``before`` on that changed the path, if there is one. It pauses after every SEARCHED_BYTES,
-    and commits may happen meanwhile. Raises as ``history_of`` does."""
+    """Find a ``before`` for which ``history_of`` gives the same result without a search.
+
+    This is the oldest revision at or after ``before`` that changed the path, or else ``before``
+    itself. The search pauses after every SEARCHED_BYTES, and entries may be applied meanwhile.
+    Raises as ``history_of`` does.
+    """
     return _page_start(_Walk(new_journal), path, head, before)
 
 
@@ -413,7 +438,7 @@ def _page_start(walk: _Walk, path: str, head: int, before: int) -> Generator[Non
 
 
 class _Walk:
-    """Reads history across pauses, after each of which ``journal`` is a new one."""
+    """Reads history in steps of bounded work, and replaces ``journal`` after each pause."""
 
     def __init__(self, new_journal: Callable[[], JournalReader]) -> None:
         self.journal = new_journal()
@@ -422,7 +447,7 @@ class _Walk:
 
     @property
     def searched_bytes(self) -> int:
-        """Read from the records of large entries, in all steps."""
+        """The bytes read from the records of spilled rows, over all steps."""
         return self._searched + self.journal.spilled_bytes
 
     def spend(self, work: int) -> Iterator[None]:
@@ -433,7 +458,8 @@ class _Walk:
             self.journal, self._work, self._searched = self._new_journal(), 0, self.searched_bytes
 
     def previous(self, path: str, revision: int) -> Generator[None, None, int | None]:
-        """The path's change before the one at ``revision``; None if history has none there."""
+        """The revision of the path's change before the one at ``revision``, or 0 if it has none.
+        Returns None if history has no change of the path at ``revision``."""
         change = yield from self.first_change(path, revision)
         return None if change is None else change.previous
 
@@ -457,7 +483,10 @@ def deleted_acls(packed: bytes) -> list[tuple[str, bytes]]:
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:
-    """Newest revision in the history of a node (its record, or None if it does not exist)."""
+    """The newest revision that changed a znode, or 0 if history has none.
+
+    ``record`` is the znode's record. If it is None, the revision of the delete is looked up.
+    """
     if record is not None:
         return Node.of(record).changed
     tombstone = txn.get(key, None, tables.gone)

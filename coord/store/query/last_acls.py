@@ -11,12 +11,12 @@ from coord.store.query import history
 from coord.store.tables.journal_rows import Row, count_changes, search_pattern
 
 STEP_WORK: Final = 2 * MIB
-"""Of all searches in one step, in the units of ``JournalReader.work``."""
+"""The work that all searches together may do in one step, in units of ``JournalReader.work``."""
 DECODE_WEIGHT: Final = 1 * KIB
 """The work of decoding one change."""
 KEPT_ROWS_MAX: Final = 64
 KEPT_BYTES_MAX: Final = 64 * MIB
-"""The row that was used last is kept even if it is larger."""
+"""The size limit of the cache. The most recently used row is kept even if it is larger."""
 _ITEM_BYTES: Final = 150
 """The memory of a found ACL, besides its bytes and its path."""
 
@@ -33,15 +33,17 @@ class LastAcls:
         self.size = len(row.tail) + len(row.extra)
         """An estimate of the memory in use."""
         self.found: dict[str, bytes] = {}
-        """An item is final after a search for its path."""
+        """The packed ACLs found so far. A path's ACL is final only after a search for that path."""
         self._pieces: dict[int, list[bytes]] = {}
         """The undecoded pieces of the records that had a match, by record number."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """A transaction that also creates znodes may delete a path twice."""
 
     def search(self, new_journal: Callable[[], history.JournalReader], path: str) -> Iterator[int]:
-        """Add the path to ``found`` if the entry deleted it, and yield the work done. Commits may
-        happen in between, but the caller must not continue after the row has been trimmed."""
+        """Add the path to ``found`` if the entry deleted it, yielding the work of each step.
+
+        Entries may be applied between steps, but the caller must stop if the row is trimmed.
+        """
         pattern = b"" if self._must_decode_all else search_pattern(path.encode())
         for number in range(self.row.spilled or 1):
             if pattern and path in self.found:
@@ -72,8 +74,11 @@ class LastAcls:
 
 
 class RecentDeletes:
-    """The entries searched last. A caller that asks for one znode of a large delete usually asks
-    for the others too, and may alternate between several deletes."""
+    """Caches the ``LastAcls`` of recently searched entries.
+
+    A caller that asks for one znode of a large delete usually asks for the others too, and may
+    alternate between several deletes.
+    """
 
     def __init__(self) -> None:
         self.kept: dict[int, LastAcls] = {}
@@ -82,7 +87,7 @@ class RecentDeletes:
     def search(
         self, new_journal: Callable[[], history.JournalReader], path: str, revision: int
     ) -> Iterator[int]:
-        """``LastAcls.search``. At its end the entry is in ``kept``, if it has a row."""
+        """Run ``LastAcls.search`` on a revision. Afterwards it is in ``kept``, if it has a row."""
         deleted = self.kept.get(revision)
         if deleted is None:
             journal = new_journal()
@@ -93,7 +98,7 @@ class RecentDeletes:
             self._keep(deleted)
             yield journal.work
         for work in deleted.search(new_journal, path):
-            self._keep(deleted)  # It has grown, and the caller may stop here.
+            self._keep(deleted)  # Its size has grown, and the caller may not resume.
             yield work
         self._keep(deleted)
 

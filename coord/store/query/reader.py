@@ -74,7 +74,7 @@ _NO_CHANGES: Final = BehindTable("nodes", cast("Table", None))
 
 
 class _Pinned(NamedTuple):
-    """Where a reader that is no live view gets its records from."""
+    """The source of records for a reader whose transaction is not a ``LiveView``."""
 
     engine_get: Any
 
@@ -84,11 +84,13 @@ Entry = tuple[str, bytes, bytes]
 
 
 class TreeReader:
-    """The tree at ``revision``, the applied index read inside the same transaction.
+    """Reads the tree at ``revision``, its applied index.
 
-    Sees nothing of later batches until ``refresh``; iterators end at a refresh.
-    ``floor``: history and changes of revisions above it are kept.
-    ``is_restricted``: the node found last has an ACL other than the open one.
+    The reader of the live tree must be refreshed after every applied batch, which invalidates its
+    open iterators. ``pin`` gives a reader that stays at one revision.
+
+    History is retained for the revisions above ``floor``. ``is_restricted`` says whether the znode
+    that was looked up last has an ACL other than the open one.
     """
 
     __slots__ = (
@@ -116,7 +118,7 @@ class TreeReader:
     )
 
     def __init__(self, env: Environment, txn: ReadTxn | None = None) -> None:
-        """``env``: the tree's, or its engine. ``txn``: a view of it other than the latest."""
+        """``env`` is the tree's environment or its engine. ``txn`` defaults to the latest view."""
         self._env = env
         self._tables = open_tables(env)
         self._nodes: Any = self._tables.nodes
@@ -132,33 +134,34 @@ class TreeReader:
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
-        """Move to the newest committed state. After every applied batch."""
+        """Move to the newest applied state. Call this after every applied batch."""
         txn = self._txn
-        if type(txn) is LiveView:  # It follows the commits by itself.
+        if type(txn) is LiveView:  # A live view already sees the new records.
             self._move_to(txn.env.head)
         else:
             self._bind(self._env.refresh(txn))
 
     def pin(self) -> TreeReader:
-        """Another reader that stays at the newest committed state; to be closed soon."""
+        """Return a reader that stays at the current revision. Close it soon, because its read
+        transaction keeps LMDB from reusing pages."""
         assert isinstance(self._env, WriteBehind), "only a reader of the live tree can pin"
         pinned = TreeReader(self._env, self._env.pinned())
         pinned.acl_loader = self.acl_loader
         return pinned
 
     def close(self) -> None:
-        """Let go of the transaction. Idempotent."""
+        """Release the transaction. This may be called more than once."""
         self._is_closed = True
         self.decoded_rows.clear()  # A partly decoded row refers to this reader.
         self._txn.close()
 
-    # -- nodes ------------------------------------------------------------------------------------
+    # -- znodes -----------------------------------------------------------------------------------
 
     def get(self, path: str, skips_large: bool = False) -> tuple[bytes, bytes] | None:
-        """(data, packed Stat); None if there is no such node. Raises CorruptionError.
+        """(data, packed Stat) of a znode, or None if it does not exist. Raises CorruptionError.
 
-        With ``skips_large``, both are empty if the data is longer than LARGE_VALUE_BYTES.
-        Hot path: the body of ``_find`` is repeated here.
+        With ``skips_large``, both are empty if the data is longer than LARGE_VALUE_BYTES. ``_find``
+        is inlined here for speed.
         """
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
@@ -186,7 +189,7 @@ class TreeReader:
         return record[PATH_AT + length + acl_length :], record[STAT_AT:STAT_END]
 
     def stat(self, path: str) -> bytes | None:
-        """Packed Stat of a node, or None."""
+        """The packed Stat of a znode, or None."""
         record = self._find(path)
         return None if record is None else record[STAT_AT:STAT_END]
 
@@ -195,7 +198,7 @@ class TreeReader:
         return self._find(path)
 
     def acl(self, path: str) -> tuple[tuple[Acl, ...], bytes] | None:
-        """(ACL, packed Stat) of a node, or None."""
+        """(ACL, packed Stat) of a znode, or None."""
         record = self._find(path)
         return None if record is None else (acl_of(record), record[STAT_AT:STAT_END])
 
@@ -219,10 +222,11 @@ class TreeReader:
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
     ) -> Listing | None:
-        """(names behind ``after`` in byte order, packed Stat, whether there are more), or None.
+        """(child names after ``after``, packed Stat, whether there are more), or None.
 
-        Stops after ``limit`` names, or after reading ``bytes_max`` of records. 0 is no bound,
-        except that a page of unusually large records always ends early.
+        Names are in key order. The page ends after ``limit`` names, or after ``bytes_max`` of
+        records have been read. 0 means no bound, except that a page with a ``limit`` ends early if
+        its records are unusually large.
         """
         if limit and not bytes_max:
             bytes_max = MIB + limit * _USUAL_RECORD_BYTES
@@ -242,9 +246,10 @@ class TreeReader:
         return names, record[STAT_AT:STAT_END], more
 
     def subtree(self, path: str, after: str = "", limit: int = 0) -> tuple[list[Entry], bool]:
-        """(path, data, packed Stat) of a node and all below it, parents first, by name.
+        """List a znode and its descendants, depth first, parents before children.
 
-        ``after``: go on behind this path. ``limit`` 0: all of them. Second: whether there are more.
+        Returns up to ``limit`` (0 for all) items of (path, data, packed Stat) that follow the path
+        ``after``, and whether there are more.
         """
         entries: list[Entry] = []
         for found, record in self._walk(path, after):
@@ -263,11 +268,12 @@ class TreeReader:
     def records(
         self, path: str, after: str, limit: int, enter: Callable[[str], bool] | None = None
     ) -> tuple[list[tuple[str, bytes]], bool]:
-        """As ``subtree``, without large values: (path, record) of at most ``limit`` nodes.
+        """As ``subtree``, but returns up to ``limit`` items of (path, record) and reads no blobs.
 
-        A page of unusually large records ends early. So does one with long ACLs, before ``enter``
-        is asked about the last, which the caller can then load. The next page may be empty.
-        The descendants of a znode for which ``enter`` is false are skipped.
+        The descendants of a znode for which ``enter`` is false are skipped. A page ends early if
+        its records are unusually large or its ACLs are long. In the second case it ends before
+        ``enter`` is called for its last znode, so that the caller can load that ACL in steps first.
+        The next page may be empty.
         """
         found: list[tuple[str, bytes]] = []
         room, acl_room = MIB + limit * _USUAL_RECORD_BYTES, acls.STEP_BYTES
@@ -290,7 +296,8 @@ class TreeReader:
         return sorted(self.owned_page(session, b"", limit)[0])
 
     def owned_page(self, session: int, cursor: bytes, limit: int) -> tuple[list[str], bytes]:
-        """Some of them, unsorted, and the cursor of the next page. b"" starts and ends."""
+        """A page of a session's ephemeral znodes, unsorted, and the cursor of the next page. The
+        cursor is b"" for the first page and after the last."""
         prefix = U64.pack(session)
         scan = self._txn.scan(self._tables.ephemerals, cursor or prefix, successor(prefix))
         rows = list(islice(scan, limit + 1))
@@ -311,16 +318,16 @@ class TreeReader:
         return childless_with_ttl(self._txn, self._tables, ttl_ms, cursor, limit)
 
     def reapable(self, log_ms: int, limit: int) -> list[tuple[str, int, int]]:
-        """(path, mzxid, pzxid) of TTL and container nodes that may be reaped at ``log_ms``."""
+        """(path, mzxid, pzxid) of the TTL and container znodes due for deletion at ``log_ms``."""
         return reapable(self._txn, self._tables, log_ms, limit)
 
-    # -- the past ---------------------------------------------------------------------------------
+    # -- history ----------------------------------------------------------------------------------
 
     def past(self, path: str, before_revision: int | None = None) -> Iterator[dict[str, Any]]:
-        """Changes of a path, newest first; those before a revision if one is given.
+        """The changes of a path, newest first, optionally only those before a revision.
 
-        Keys: revision, kind, path, wall_ms, session, address, who, stat, data, acl (the node's
-        after the change; of a deleted node what it had).
+        Each has the keys revision, kind, path, wall_ms, session, address, who, stat, data and acl.
+        The ACL is the one after the change, or for a delete the one before it.
         """
         for row in history_of(self.journal, path, self.last_revision(path), before_revision):
             if row is not None:
@@ -331,14 +338,17 @@ class TreeReader:
         return head_of(self._txn, self._tables, self._keys.key(path.encode()), self._find(path))
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
-        """Today's; of a node that is gone, what it had at last; None if nothing of it is kept."""
+        """A znode's current ACL, or its last one if it was deleted; None if history has none."""
         packed = self.last_packed_acl(path)
         return None if packed is None else acls.unpack(packed)
 
     def quick_last_acl(self, path: str) -> tuple[Acl, ...] | None:
-        """``last_acl`` for a caller that cannot pause. The result grants nothing if the ACL must be
-        found or loaded in steps, or if it is one of many costly ones since the last batch."""
-        if path in self._slow_paths:  # Reading the record again would take long too.
+        """``last_acl`` for a caller that cannot pause.
+
+        Returns an ACL that denies all access if the real one must be found or loaded in steps, or
+        if the budget for such work since the last applied batch is used up.
+        """
+        if path in self._slow_paths:  # Even reading the record again would be slow.
             return _NO_ACCESS
         packed = self.packed_acl(path)
         if packed is None:
@@ -355,7 +365,7 @@ class TreeReader:
         return acls.unpack(packed)
 
     def last_packed_acl(self, path: str) -> bytes | None:
-        """``last_acl`` as it is stored."""
+        """``last_acl`` in its packed form."""
         packed = self.packed_acl(path)
         if packed is not None:
             return packed
@@ -368,8 +378,11 @@ class TreeReader:
         return None if deleted is None else deleted.found.get(path)
 
     def find_last_acl(self, path: str) -> Steps[None]:
-        """The pauses after which ``last_packed_acl`` is quick. They end if the reader is closed.
-        Work adds up across calls, so a series of short searches pauses too."""
+        """Search history in steps, so that a following ``last_packed_acl`` is quick.
+
+        The search stops if the reader is closed. Work adds up across calls, so a series of short
+        searches pauses too.
+        """
         revision = 0 if self._find(path) else self.last_revision(path)
         if revision <= self.floor:
             return
@@ -397,11 +410,11 @@ class TreeReader:
     def changes_after(
         self, revision: int, limit: int = 0, unread: Unread | None = None, until: int = REVISION_MAX
     ) -> Iterator[Change]:
-        """The changes after a revision and up to ``until``; ends between two revisions past
-        ``limit`` (0: none).
+        """The changes after ``revision`` and up to ``until``, in order.
 
-        With ``unread``, values that are stored as blobs are left out and noted there.
-        Raises CompactedError at the first step if ``revision`` is below ``floor``.
+        Stops at the end of the revision in which ``limit`` changes are reached, unless it is 0.
+        With ``unread``, values that are stored as blobs are left out, and their keys are added to
+        it. Raises CompactedError at the first step if ``revision`` is below ``floor``.
         """
         return changes_after(self.journal(), revision, limit, unread, until)
 
@@ -411,28 +424,28 @@ class TreeReader:
         return changes_at(self.journal, revision, unread)
 
     def blob(self, key: bytes) -> bytes:
-        """A value that ``changes_after`` left out, of a revision above ``floor``."""
+        """Read a value by its blob key. It must be current, or belong to retained history."""
         record = self._unflushed_blob(key)
         if record is not None:
             return record[CRC_BYTES:]
         return self._blob(key, self._get(key, None, self._tables.blobs))
 
     def _unflushed_blob(self, key: bytes) -> bytes | None:
-        """Such a record has not been on the disk, so its checksum need not be verified."""
+        """A blob from the write buffer. It has not been on disk, so it needs no checksum test."""
         if type(self._txn) is not LiveView:
             return None
         return cast("BehindTable", self._tables.blobs).committed.records.get(key)
 
     def flushed_blob(self, key: bytes) -> bytes:
-        """A value that the batch just applied left out. History may have dropped it already, but
-        the tree's file has not."""
+        """Read an old value that the last applied batch left out of its changes. It is read from
+        the tree's file, which still has it even if history has already dropped it."""
         table: Any = self._tables.blobs
         return self._blob(key, self._source.engine_get(key, None, table.base))
 
     def summaries_after(
         self, revision: int, limit: int, entry_max: int = 0
     ) -> Iterator[ChangeSummary]:
-        """As ``changes_after``, but briefly: what changed, and what it was before."""
+        """The changes after ``revision`` without their values (``history.summaries_after``)."""
         return summaries_after(self.journal(), revision, limit, entry_max)
 
     def journal(self) -> JournalReader:
@@ -459,7 +472,7 @@ class TreeReader:
         self._move_to(state)
 
     def _move_to(self, state: State | None) -> None:
-        """Show this revision, with new budgets for the work that reads may do at once."""
+        """Set the revision, and reset the budgets for work that reads may do without a pause."""
         assert state is not None, "the state machine has initialised the tree"
         self._quick_bytes = self._quick_work = self._search_work = 0
         self._slow_paths: set[str] = set()
@@ -499,7 +512,7 @@ class TreeReader:
         return unseal("blobs", key, record)
 
     def _children(self, path: str, after: str) -> Iterator[tuple[str, bytes]]:
-        """(name, record) of the children behind ``after``."""
+        """(name, record) of the children that sort after ``after``."""
         parent = b"" if path == ROOT else path.encode()
         prefix = self._keys.prefix(parent)
         start, stop = children_range(prefix, after.encode())
@@ -521,7 +534,7 @@ class TreeReader:
     def _walk(
         self, path: str, after: str, enter: Callable[[str], bool] | None = None
     ) -> Iterator[tuple[str, bytes]]:
-        """The subtree in depth-first order, behind ``after``."""
+        """(path, record) of the subtree in depth-first order, resuming after ``after``."""
         levels: list[tuple[str, Iterator[tuple[str, bytes]]]] = []
         if after:
             at = path
@@ -551,7 +564,7 @@ class TreeReader:
                 levels.append((here, self._all_children(here, record)))
 
     def _all_children(self, path: str, parent: bytes) -> Iterator[tuple[str, bytes]]:
-        """All children of the node with record ``parent``."""
+        """All children of the znode whose record is ``parent``. Their number is checked last."""
         found = 0
         for child in self._children(path, ""):
             yield child
@@ -560,8 +573,10 @@ class TreeReader:
 
 
 def check_count(path: str, expected: int, found: int) -> None:
-    """A listing that ends where a damaged page leads it astray has too few names. Raises
-    CorruptionError."""
+    """Raise CorruptionError if a complete listing disagrees with the parent's child count.
+
+    A damaged page can end a range scan early without any checksum failing.
+    """
     if found != expected:
         raise CorruptionError(
             f"table nodes: {path} records {expected} children, but {found} were found"
