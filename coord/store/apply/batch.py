@@ -240,7 +240,8 @@ def obstacle(
         result = row.result_of(seq)
         if result is None:
             return ResultUnknownError.code, (f"the result of write {seq} is no longer kept",)
-        return result[0], result[2]
+        code, _revision, body = result
+        return code, body
     if seq != row.last_seq + 1:
         return SequenceGapError.code, (f"write {seq} came, {row.last_seq + 1} is next",)
     if row.last_seq - max(acked, row.acked) >= in_flight_max:

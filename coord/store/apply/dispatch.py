@@ -28,7 +28,7 @@ from coord.store.apply.session_commands import (
     open_session,
 )
 from coord.store.apply.write_parts import join_parts, keep_part
-from coord.store.apply.writes import apply_write, apply_writes
+from coord.store.apply.writes import KIND, PATH, WHO, apply_write, apply_writes
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
 
 
@@ -92,8 +92,8 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
 def _single_write(
     ctx: ApplyContext, fields: list[Any], payload: bytes, packed_acl: bytes
 ) -> Steps[None]:
-    if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
-        yield from measure_ahead(ctx.tree, fields[6])
+    if fields[KIND] == requests.CREATE and fields[PATH].endswith(STATS_SUFFIX):
+        yield from measure_ahead(ctx.tree, fields[PATH])
     ctx.tree.packed_acl = packed_acl
     entries = LogSlice(Index(ctx.index), Term(0), EntryKind.NORMAL, [payload])
     count = yield from with_acl_loaded(partial(apply_writes, ctx, entries, 0, 1))
@@ -107,7 +107,8 @@ def _joined_write(
     fields = yield from join_parts(ctx, session, generation, seq, count)
     if fields is None:
         return
-    kind, ctx.tree.who = fields[0], fields[5]
+    kind = fields[KIND]
+    ctx.tree.who = fields[WHO]
     if kind == requests.MULTI:
         yield from _transaction(ctx, fields, is_short=False)
     else:

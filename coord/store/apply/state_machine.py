@@ -366,34 +366,48 @@ class StateMachine:
             yield from _apply_other(ctx, entries)
             return False
         is_full = False
-        at, count, first = 0, len(entries.payloads), entries.first
+        may_end_early = changes_max > 0
+        payloads, first = entries.payloads, entries.first
+        count = len(payloads)
+        at = 0
         while at < count and not is_full:
             if ctx.work >= STEP_OPERATIONS:
                 ctx.work = 0
                 yield
-            start, stop = at, min(count, block_end(block_of(first + at)) - first + 1)
-            payload, is_long = entries.payloads[at], False
+            start = at
+            stop = min(count, block_end(block_of(first + at)) - first + 1)
+            payload = payloads[at]
+            must_load_acl = False
             if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
                 try:
                     at = apply_writes(ctx, entries, at, stop)
                 except UnloadedAclError:
-                    at, is_long = ctx.index - first, True
+                    must_load_acl = True
+                    at = ctx.index - first
                     ctx.index -= 1
             ctx.work += at - start
             if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
-                payload, changed = entries.payloads[at], len(ctx.tree.changes)
-                if changes_max and ctx.batch.results and (is_long or takes_long(ctx, payload)):
+                payload = payloads[at]
+                changes_before = len(ctx.tree.changes)
+                if (
+                    may_end_early
+                    and ctx.batch.results
+                    and (must_load_acl or takes_long(ctx, payload))
+                ):
                     return True
                 yield from apply_command(ctx, first + at, payload)
-                ctx.work += 1 + max(len(payload) // 32, len(ctx.tree.changes) - changed)
+                added_changes = len(ctx.tree.changes) - changes_before
+                ctx.work += 1 + max(len(payload) // 32, added_changes)
                 at += 1
-                is_full = changes_max > 0 and (
+                is_full = may_end_early and (
                     len(ctx.tree.changes) >= changes_max or ctx.totals.size > SPILL_BYTES
                 )
-                if len(ctx.tree.changes) - changed > STEP_OPERATIONS:
+                if added_changes > STEP_OPERATIONS:
                     yield  # Writing its journal row has taken a step.
             if ctx.tree.acl_bytes > STEP_ACL_BYTES:
-                ctx.tree.acl_bytes, ctx.work, is_full = 0, STEP_OPERATIONS, changes_max > 0
+                ctx.tree.acl_bytes = 0
+                ctx.work = STEP_OPERATIONS
+                is_full = may_end_early
             if not ctx.index % JOURNAL_BLOCK_ENTRIES:
                 yield from end_block(ctx)
         return is_full

@@ -3,11 +3,12 @@
 This code runs once per write on every server. To keep it short, other commands are returned to the
 caller and errors are handled in separate functions.
 """
+# ruff: noqa: PLR0915 (hot path: no helper calls)
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgpack
@@ -20,11 +21,25 @@ from coord.store.apply.applied import Applied
 from coord.store.apply.batch import STEP_ACL_BYTES, ApplyContext, Outcome, obstacle
 from coord.store.apply.long_commands import LONG_COMMAND_BYTES, has_list
 from coord.store.apply.quotas import STATS_SUFFIX
-from coord.store.apply.tree import Tree
 from coord.store.tables.journal_rows import CHANGE_INLINE_BYTES_MAX, ROW_HEAD, pack_extra
 from coord.store.tables.sessions import NOBODY, SessionRow
 
+# Positions in a decoded command (see ``coord.model.commands``). The loop indexes with them because
+# unpacking a list of variable length would allocate another list for every entry.
+KIND: Final = 0
+SESSION: Final = 1
+GENERATION: Final = 2
+SEQ: Final = 3
+ACKED: Final = 4
+WHO: Final = 5
+ARGUMENTS: Final = 6
+# The arguments of every single write start with the path. Those of a set continue as follows.
+PATH: Final = 6
+DATA: Final = 7
+VERSION: Final = 8
+
 SET: Final = requests.SET
+_STAMP_BYTES: Final = STAMP.size
 _ROW_BYTES: Final = ROW_HEAD.size
 _pack_row: Final = ROW_HEAD.pack
 _join: Final = b"".join
@@ -36,86 +51,90 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
     """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
     ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
     one does not decode, and UnloadedAclError with ``ctx.index`` at the unapplied entry."""
-    tree, sessions, most = ctx.tree, ctx.sessions, ctx.limits.writes_in_flight
-    kinds, has_accounts = ctx.operations, tree.accounts.version > 0
-    set_data, live, rows, row_of = tree.set, sessions.live, sessions.rows, sessions.get
-    answer, keep = ctx.batch.results.append, ctx.journal.rows.append
-    payloads, first, stamp, kept_stamp = entries.payloads, entries.first, b"", b""
+    tree, sessions, operations = ctx.tree, ctx.sessions, ctx.operations
+    batch_rows, committed_rows = sessions.live, sessions.rows
+    answers, journal_rows = ctx.batch.results, ctx.journal.rows
+    payloads, first = entries.payloads, entries.first
+    in_flight_max = ctx.limits.writes_in_flight
+    has_accounts = tree.accounts.version > 0
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)  # A retry must apply its first write.
+    stamp = applied_stamp = b""
     changes: list[bytes] = []
     tree.row = changes
     for at in range(start, stop):
         payload = payloads[at]
         try:
-            if payload[:16] != stamp:
+            if payload[:_STAMP_BYTES] != stamp:
                 # Tested once per stamp, not per write: missing one only decodes it twice.
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
-                stamp = payload[:16]
-                kept_stamp = _enter_stamp(ctx, stamp)
-            fields = _unpackb(payload[16:])
-            kind, session, seq, acked, who = fields[0], fields[1], fields[3], fields[4], fields[5]
+                stamp = payload[:_STAMP_BYTES]
+                applied_stamp = _enter_stamp(ctx, stamp)
+            fields = _unpackb(payload[_STAMP_BYTES:])
+            kind, session, generation = fields[KIND], fields[SESSION], fields[GENERATION]
+            seq, acked, who = fields[SEQ], fields[ACKED], fields[WHO]
         except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
             message = f"committed entry {first + at} does not decode: {error}"
             raise CorruptionError(message) from error
-        if tree.acl_bytes > acl_bytes_max or (kind != SET and _takes_steps(tree, fields, kinds)):
+        if tree.acl_bytes > acl_bytes_max or (kind != SET and _takes_steps(ctx, fields)):
             return at
         ctx.index = tree.index = index = first + at
-        tree.index_packed = packed = index.to_bytes(8, "big")
-        info, current, last, known, results, ephemerals, _ = (
-            live.get(session) or rows.get(session) or NOBODY
-        )
+        tree.index_packed = revision = index.to_bytes(8, "big")
         tree.session, tree.who = session, who
-        if fields[2] != current or seq != last + 1 or seq - known > most:
-            apply_write(ctx, fields, kinds[kind])
+        row = batch_rows.get(session) or committed_rows.get(session) or NOBODY
+        info, row_generation, last_seq, last_acked, results, ephemerals, _ = row
+        if generation != row_generation or seq != last_seq + 1 or seq - last_acked > in_flight_max:
+            apply_write(ctx, fields, operations[kind])
             tree.row = changes
             continue
-        detail, code, apart = None, 0, 0
+        code, detail, spilled = OK, None, 0
         try:
             if has_accounts and who is not None:
-                tree.require_role(kind, fields[6:])
+                tree.require_role(kind, fields[ARGUMENTS:])
             if kind == SET:
-                body: tuple[Any, ...] = set_data(fields[6], fields[7], fields[8])
+                body: tuple[Any, ...] = tree.set(fields[PATH], fields[DATA], fields[VERSION])
             else:
-                body = kinds[kind](*fields[6:])
-                ephemerals = (row_of(session) or NOBODY).ephemerals
+                body = operations[kind](*fields[ARGUMENTS:])
+                ephemerals = (sessions.get(session) or NOBODY).ephemerals
             change = changes.pop()
             if len(change) > CHANGE_INLINE_BYTES_MAX:
-                apart, change = ctx.journal.spill(index, [change])
+                spilled, change = ctx.journal.spill(index, [change])
         except RequestError as error:
-            code, detail, change = error.code, tree.bounds.message_of(error), b""
+            code, detail = error.code, tree.bounds.message_of(error)
             body = (detail,)
-        if acked > known:
-            acked = acked if acked < last else last  # Faster than min().
-            results = results[acked - known :]
+            change = b""
+        if acked > last_acked:
+            acked = acked if acked < last_seq else last_seq  # Faster than min().
+            results = results[acked - last_acked :]
         else:
-            acked = known
-        result = (code, index, body)
-        live[session] = _new(
-            SessionRow, (info, current, seq, acked, (*results, result), ephemerals, index)
-        )
+            acked = last_acked
+        results = (*results, (code, index, body))
+        row = _new(SessionRow, (info, generation, seq, acked, results, ephemerals, index))
+        batch_rows[session] = row
         address = info.address.encode()
         extra = b"" if who is None and not code else pack_extra(who, detail)
-        sizes = len(address), len(extra)
-        length = _ROW_BYTES + sizes[0] + sizes[1] + len(change)
-        head = _pack_row(length, packed, kept_stamp, kind, code, session, seq, acked, apart, *sizes)
-        keep(_join((head, address, extra, change)))
-        answer(_new(Applied, (index, kind, session, current, seq, code, body)))
+        sizes = address_size, extra_size = len(address), len(extra)
+        length = _ROW_BYTES + address_size + extra_size + len(change)
+        head = _pack_row(
+            length, revision, applied_stamp, kind, code, session, seq, acked, spilled, *sizes
+        )
+        journal_rows.append(_join((head, address, extra, change)))
+        answers.append(_new(Applied, (index, kind, session, generation, seq, code, body)))
     return stop
 
 
-def _takes_steps(tree: Tree, fields: list[Any], operations: Container[int]) -> bool:
+def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
     """Whether a command is no simple write, or a create that must first count a subtree."""
-    if fields[0] == requests.CREATE:
-        return bool(fields[6].endswith(STATS_SUFFIX)) and tree.measured is None
-    return fields[0] not in operations
+    if fields[KIND] == requests.CREATE:
+        return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
+    return fields[KIND] not in ctx.operations
 
 
 def apply_write(
     ctx: ApplyContext, fields: list[Any], operation: Callable[..., tuple[Any, ...]]
 ) -> None:
     """The general path: for a write that is refused, repeated, not sequenced or sent in parts."""
-    kind, session, generation, seq, acked, _, *arguments = fields
+    kind, session, generation, seq, acked, _who, *arguments = fields
     ctx.tree.row = []
     refused = None
     if session:

@@ -63,7 +63,8 @@ class SessionInfo(NamedTuple):
         old = self.details
         attaches = (*old.attaches, attach)[-ATTACHES_KEPT:]
         details = old._replace(nonce=nonce, attaches=attaches)
-        return SessionInfo.of(self.id, timeout_ms, attach[2], details)
+        _revision, _wall_ms, address = attach
+        return SessionInfo.of(self.id, timeout_ms, address, details)
 
 
 class SessionRow(NamedTuple):
@@ -126,17 +127,16 @@ class SessionRow(NamedTuple):
     def finish(self, seq: int, acked: int, result: Result) -> SessionRow:
         """The row once write ``seq`` has been applied with ``result``; results that the client
         says it has are forgotten."""
-        info, generation, last_seq, known, results, ephemerals, _ = self
+        info, generation, last_seq, last_acked, results, ephemerals, _ = self
         assert seq == last_seq + 1, "a session's writes are applied in order"
-        if acked > known:
+        if acked > last_acked:
             acked = acked if acked < last_seq else last_seq  # Faster than min().
-            results = results[acked - known :]
+            results = results[acked - last_acked :]
         else:
-            acked = known
-        return _new(
-            SessionRow,
-            (info, generation, seq, acked, (*results, result), ephemerals, result[1]),
-        )
+            acked = last_acked
+        _code, revision, _body = result
+        results = (*results, result)
+        return _new(SessionRow, (info, generation, seq, acked, results, ephemerals, revision))
 
     def encode(self) -> bytes:
         """The record in table ``sessions``, with room for its checksum."""
@@ -190,7 +190,8 @@ class SessionTable:
 
     def publish(self, batch: SessionBatch) -> None:
         """Take over what a committed batch changed. That leaves ``batch`` ready for the next."""
-        rows, checkpoint_index = self.rows, batch.checkpoint_index
+        rows = self.rows
+        checkpoint_index = batch.checkpoint_index
         if checkpoint_index:
             self.dirty = {}
         dirty = self.dirty
@@ -200,9 +201,10 @@ class SessionTable:
                 dirty.pop(session, None)
                 continue
             rows[session] = row
-            if row[6] > checkpoint_index:
+            if row.changed_index > checkpoint_index:
                 dirty[session] = None
-        batch.live, batch.checkpoint_index = {}, 0
+        batch.live = {}
+        batch.checkpoint_index = 0
 
 
 class SessionBatch:
@@ -246,8 +248,10 @@ class SessionBatch:
         """Add ``change``, which may be negative, to a session's number of ephemeral znodes."""
         row = self.get(session)
         assert row is not None, "an ephemeral's session is open"
+        info, generation, last_seq, acked, results, ephemerals, changed_index = row
+        ephemerals += change
         self.live[session] = _new(
-            SessionRow, (*row[:5], row.ephemerals + change, row.changed_index)
+            SessionRow, (info, generation, last_seq, acked, results, ephemerals, changed_index)
         )
 
     def open_ids(self) -> list[int]:
@@ -259,8 +263,9 @@ class SessionBatch:
         """Rows changed since the last fold, which now is at ``index``."""
         dirty = {} if self.checkpoint_index else self._table.dirty
         rows = [self.get(session) for session in {**dirty, **self.live}]
-        last, self.checkpoint_index = self.checkpoint_index, index
-        return [row for row in rows if row is not None and row.changed_index > last]
+        previous = self.checkpoint_index
+        self.checkpoint_index = index
+        return [row for row in rows if row is not None and row.changed_index > previous]
 
 
 def session_key(session: int) -> bytes:
