@@ -11,14 +11,14 @@ from coord.model.features import FEATURE_LEVEL, LEVEL_1_EPHEMERALS_MAX
 
 
 class Applied(NamedTuple):
-    """Outcome of one command. ``index`` is its entry's, ``kind`` its operation number.
+    """The outcome of one command. ``index`` is its log index, and ``kind`` its opcode.
 
-    ``code`` 0: ``body`` is the reply as ``coord.model.requests`` describes it. Otherwise ``code``
-    is that of a RequestError and ``body`` is () or (message,); a failed transaction's is
-    (message, (one code per operation)). A repeated write carries its first code and body again.
+    If ``code`` is 0, ``body`` is the reply as ``coord.model.requests`` describes it. Otherwise
+    ``code`` is that of a RequestError and ``body`` is () or (message,), or for a failed transaction
+    (message, (one code per operation)). A duplicate write repeats the original's code and body.
     """
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody calls here
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is never called
     kind: int
     session: int
     generation: int
@@ -29,9 +29,11 @@ class Applied(NamedTuple):
 
 @dataclass(slots=True, init=False)
 class AppliedBatch:
-    """What applying the entries first..last did. Invariant: results and changes in log order.
+    """The effects of the entries ``first`` to ``last``.
 
-    Entries that are not commands (a leader's empty one, a membership) have no result.
+    Entries that are not commands (no-ops and memberships) have no result.
+
+    Invariant: ``results`` and ``changes`` are in log order.
     """
 
     first: int
@@ -40,7 +42,7 @@ class AppliedBatch:
     results: list[Applied]
     changes: list[Change]
     over_quota: dict[str, str]
-    """Roots of subtrees that a write took, or would have taken, past a limit, and which."""
+    """A message for each subtree, by its root, whose quota a write exceeded or tried to exceed."""
     unread: dict[tuple[str, bytes], bytes]
     """Blob keys, by (path, prev_stat), of the old values that ``changes`` leave out. They can be
     read from the tree's file until the next step of a flush."""
@@ -58,7 +60,7 @@ class AppliedBatch:
         self.parts = []
 
     def absorb(self, later: AppliedBatch) -> None:
-        """Take over the batch that followed."""
+        """Append the batch that followed this one."""
         self.last, self.term = later.last, later.term
         self.results += later.results
         self.changes += later.changes
@@ -82,4 +84,5 @@ class ApplyLimits:
     ephemerals_per_session: int = LEVEL_1_EPHEMERALS_MAX
     writes_in_flight: int = limits.WRITES_IN_FLIGHT_MAX
     feature_level: int = FEATURE_LEVEL
-    """The highest that this server supports. It decides no outcome: apply stops at a higher one."""
+    """The highest level that this server supports. It affects no outcome, because apply stops at a
+    higher level."""

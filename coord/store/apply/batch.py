@@ -30,9 +30,9 @@ from coord.store.tables.state import State
 from coord.store.tables.write_behind import BehindWriter
 
 STEP_OPERATIONS: Final = 250
-"""Operations between two yields: a few milliseconds."""
+"""The number of operations between two yields. They take a few milliseconds."""
 STEP_ACL_BYTES: Final = 256 * 1_024
-"""``Tree.acl_bytes`` that take about as long."""
+"""The amount of ``Tree.acl_bytes`` that takes about as long as STEP_OPERATIONS operations."""
 _new: Final = tuple.__new__
 
 Outcome = tuple[int, Any, tuple[Any, ...]]
@@ -40,12 +40,12 @@ Outcome = tuple[int, Any, tuple[Any, ...]]
 
 
 class ApplyContext:
-    """The state after the committed one plus the entries applied so far.
+    """The committed state plus the effects of the entries that the current batch has applied.
 
-    ``index`` is the entry being applied, ``log_ms`` the newest stamp seen. Tables that only some
-    commands use are cached in ``others``; ``tree`` caches its own.
+    ``index`` is the entry being applied, and ``log_ms`` is the highest log time seen. ``tree``
+    accesses the znode tables, and ``others`` the tables that only some commands use.
 
-    After a commit it equals the committed state, so it goes on with the next batch. A batch that
+    After a commit the context equals the committed state, so the next batch reuses it. A batch that
     does not commit can leave it in the middle of an entry, and it must then be replaced.
     """
 
@@ -88,7 +88,8 @@ class ApplyContext:
         self.tables = tables
         self.limits = limits
         self.totals = Totals(0, 0)
-        """What this batch adds to the journal. The commit accounts for the other tables."""
+        """This batch's change to the journal's digest and size. The commit accounts for the other
+        tables."""
         self.sessions = SessionBatch(sessions)
         self.tree = tree = Tree(
             txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts
@@ -113,16 +114,16 @@ class ApplyContext:
         self.ended_due = state.ended_due
         self.batch = AppliedBatch(state.applied + 1, state.applied, state.term)
         self._spilled = 0
-        """Records that ``spill_ahead`` has written for the current entry."""
+        """The number of records that ``spill_ahead`` has written for the current entry."""
         self._others: dict[str, Records] = {}
 
     @property
     def history_size(self) -> int:
-        """As in ``State``."""
+        """``State.history_size``, including the current batch."""
         return self._history_before + self.totals.size + self.tree.tombstone_bytes
 
     def others(self, name: str) -> Records:
-        """Cache of one of the tables sessions, ended, ended_order, facts."""
+        """The accessor for the table ``sessions``, ``ended``, ``ended_order`` or ``facts``."""
         records = self._others.get(name)
         if records is None:
             records = Records(self.txn, getattr(self.tables, name))
@@ -130,12 +131,12 @@ class ApplyContext:
         return records
 
     def put(self, name: str, key: bytes, body: bytes) -> None:
-        """Write a record of one of the ``others``."""
+        """Write a record to one of the tables of ``others``."""
         records = self.others(name)
         records.store(key, NO_CRC + body)
 
     def drop(self, name: str, key: bytes) -> None:
-        """Delete a record of one of the ``others``."""
+        """Delete a record from one of the tables of ``others``."""
         self.others(name).store(key, None)
 
     def require_level(self, level: int) -> None:
@@ -143,7 +144,7 @@ class ApplyContext:
         self.format = max(self.format, min(level, NEWEST_FORMAT))
 
     def enter(self, index: int, wall_ms: int, log_ms: int, session: int, who: Any) -> None:
-        """Begin with an entry. log_ms never decreases, whatever the stamp says."""
+        """Start applying an entry. Log time never decreases, even if the entry's stamp is older."""
         self.index = index
         self.wall_ms = wall_ms
         self.log_ms = max(self.log_ms, log_ms)
@@ -175,7 +176,7 @@ class ApplyContext:
             self._spilled = yield from self.journal.spill_in_steps(self.index, changes)
 
     def keep(self, kind: int, session: int, seq: int, acked: int, outcome: Outcome) -> None:
-        """Enter the current entry in the journal."""
+        """Append the current entry's row to the journal."""
         row = self.sessions.get(session) if session else None
         address = b"" if row is None else row.info.address.encode()
         spilled, changes, self._spilled = self._spilled, b"", 0
@@ -191,7 +192,7 @@ class ApplyContext:
     def finish(
         self, kind: int, session: int, generation: int, seq: int, acked: int, outcome: Outcome
     ) -> None:
-        """Record the outcome of the current entry: session, journal, report."""
+        """Record a write's outcome in its session, in the journal and in the batch's results."""
         code, _, body = outcome
         row = self.sessions.get(session) if session else None
         if row is not None:
@@ -200,7 +201,8 @@ class ApplyContext:
         self.answer(kind, session, generation, seq, code, body)
 
     def end_batch(self, term: int) -> tuple[State, AppliedBatch]:
-        """After the commit: return the new state and what the batch did, and start the next."""
+        """Return the new state and the committed batch's results, and prepare for the next
+        batch."""
         batch, tree, added, totals = self.batch, self.tree, self.totals, self.txn.env.totals
         batch.last, batch.term = self.index, term
         batch.changes, batch.unread, batch.over_quota = tree.changes, tree.unread, tree.over_quota
@@ -228,9 +230,11 @@ class ApplyContext:
 def obstacle(
     row: SessionRow | None, generation: int, seq: int, acked: int, in_flight_max: int
 ) -> tuple[int, tuple[Any, ...]] | None:
-    """Why a sequenced write has no effect, as (code, body); None: it is the next one.
+    """Decide whether a session's write may be executed. This is the full exactly-once check.
 
-    A repeated write answers its first code and body again.
+    Returns None if the write is the session's next one. Otherwise the write must have no effect,
+    and the result is the (code, body) of its reply. A duplicate gets the reply of the original,
+    unless the client has already acknowledged that.
     """
     if row is None:
         return SessionExpiredError.code, ("the session has ended",)

@@ -33,7 +33,10 @@ _NUMBERS: Final[dict[str, str]] = {
 
 
 def check(tree: Tree, path: str, version: int) -> tuple[Any, ...]:
-    """The node exists with this version (−1: any). −101, READ −102, −103."""
+    """Require the znode to exist with this version, or with any version if it is −1.
+
+    Raises, in this order, NoNodeError, NoAuthError without READ, and BadVersionError.
+    """
     _, record = tree.find(path)
     tree.require(path, record, READ)
     node = Node.of(record)
@@ -45,11 +48,11 @@ def check(tree: Tree, path: str, version: int) -> tuple[Any, ...]:
 def compare(
     tree: Tree, path: str, field: str, relation: str, operand: int | bool | bytes
 ) -> tuple[Any, ...]:
-    """``field`` of the node stands in ``relation`` to ``operand``.
+    """Require ``field relation operand`` to hold for the znode, as in ``version > 3``.
 
-    A missing node satisfies nothing but ``exists = false`` (or ``exists != true``).
-    Raises BadArgumentsError for a field or relation that does not exist or an operand of another
-    type, NoAuthError without READ, CompareError.
+    A missing znode satisfies only ``exists = false`` (or ``exists != true``). Raises
+    BadArgumentsError for an unknown field or relation or an operand of the wrong type, NoAuthError
+    without READ, and CompareError if the comparison fails.
     """
     holds = _RELATIONS.get(relation)
     wanted = bool if field == "exists" else bytes if field == "value" else int
@@ -79,14 +82,14 @@ def compare(
 
 
 def refuse(code: int, reason: str) -> tuple[Any, ...]:
-    """An operation that was malformed when it came. Raises the error of its code."""
+    """Raise the error for an operation that the gateway rejected before proposing it."""
     raise from_code(code, reason)
 
 
 def guard(tree: Tree, path: str, token: int) -> tuple[Any, ...]:
-    """The holder record is still the one this token was granted with, and its session is open.
+    """Require that the holder znode was granted with this fencing token and its session is open.
 
-    Raises GuardError. No permission is needed: the token is the proof.
+    Raises GuardError otherwise. The caller needs no permission on the znode.
     """
     try:
         _, record = tree.find(path)

@@ -33,8 +33,11 @@ from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
 
 
 def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps[None]:
-    """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
-    a newer member may have known it, so that skipping it would make the members differ."""
+    """Apply one entry of any kind, in steps.
+
+    Raises CorruptionError, or NewerFormatError for an unknown kind. A server with a newer release
+    may have applied such an entry, so skipping it would make the replicas diverge.
+    """
     packed_acl = b""
     if len(payload) <= LONG_COMMAND_BYTES:
         wall_ms, log_ms, fields = commands.decode(payload)
@@ -129,7 +132,7 @@ def _transaction(ctx: ApplyContext, fields: list[Any], *, is_short: bool) -> Ste
 
 
 def _raise_feature_level(ctx: ApplyContext, level: int) -> None:
-    """The level only grows. Body: (level in force,)."""
+    """Raise the feature level. A lower level is ignored. Reply body: (level in force,)."""
     if level > ctx.limits.feature_level:
         raise NewerFormatError(
             f"entry {ctx.index} raises the feature level to {level}, but this version supports"

@@ -13,7 +13,7 @@ from coord.store.tables.write_behind import WriteBehind
 from coord.store.tables.znode_record import STAMPED, pack_acl
 
 _NODES: Final = (
-    # (path, children present from the start); ZooKeeper's cversion does not count those
+    # (path, initial children). As in ZooKeeper, these children do not count as created ones.
     (ROOT, 1),
     (RESERVED[0], 2),
     (CONFIG, 0),
@@ -22,9 +22,10 @@ _NODES: Final = (
 
 
 def initialise(env: WriteBehind, tables: Tables) -> State:
-    """Make the empty tree: root and reserved nodes with zxid 0 and time 0, the same everywhere.
+    """Create the root and the reserved znodes with zxid 0 and time 0, so that every server starts
+    with the same records.
 
-    The state machine adds the digest and size.
+    The returned state lacks the digest and size, which the state machine adds.
     """
     with env.write() as txn:
         nodes = Records(txn, tables.nodes)

@@ -1,8 +1,8 @@
 """Grants a lock to the next waiter in the entry that releases it.
 
-This only saves the waiter a write. It still watches its predecessor, and creates ``holder`` itself
-if it finds no grant, so every unusual or expensive case is left to it. The limits below decide the
-effect of log entries, and can change only with the feature level.
+This is an optimisation that saves the waiter a write. The waiter still watches its predecessor and
+creates ``holder`` itself if it finds no grant, so unusual or expensive cases are skipped here. The
+limits below decide the effect of log entries, and can change only with the feature level.
 """
 
 from __future__ import annotations
@@ -59,11 +59,13 @@ def _next_waiter(tree: Tree, lock: str, released: int) -> bytes | None:
                 return None
             queue.append(record)
     if len(queue) != node.children:
-        return None  # The other child could be an earlier contender, or another library's.
+        # A child that was not found could be an earlier contender, or belong to another library.
+        return None
     first = Node.of(queue[0])
     if not first.flags & WAITER or first.data_length > _BYTES_MAX:
         return None
-    # The waiter's identities are not known here, but it has passed the ACL that it inherited.
+    # The grant bypasses the ACL check, because the waiter's identities are not known here. The
+    # waiter passed the lock's ACL when it inherited it, so that ACL must still be the same.
     return queue[0] if packed_acl_of(queue[0]) == packed_acl_of(parent) else None
 
 
@@ -74,7 +76,8 @@ def _record(tree: Tree, path: str) -> bytes | None:
 
 
 def _grant(tree: Tree, lock: str, waiter: bytes) -> None:
-    """The holder's pzxid names the contender, because a session can have several."""
+    """Create the holder znode in the waiter's session. Its pzxid is set to the contender's czxid,
+    which identifies the contender if the session has several."""
     node, caller = Node.of(waiter), (tree.session, tree.who)
     data, mode = tree.data_of(waiter, node), int(CreateMode.EPHEMERAL)
     tree.session, tree.who, tree.packed_acl = node.owner, [SUPER], packed_acl_of(waiter)

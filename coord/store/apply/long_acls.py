@@ -1,4 +1,4 @@
-"""Handles long ACLs in steps: the one that a write stores, and the one that it must pass."""
+"""Handles long ACLs in steps, both those that a write stores and those that authorise it."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def may_have_long_acl(payload: bytes) -> bool:
 
 
 def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object]:
-    """Apply a single write. If it meets a long ACL, load that and try again."""
+    """Apply a single write. If it stops at a long ACL, load the ACL in steps and retry."""
     while True:
         try:
             result = write()
@@ -44,7 +44,8 @@ def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object
 
 
 def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:
-    """(the entry with nil for its ACL, the result of ``pack_acl``).
+    """Pack a long ACL in steps. Returns the payload with nil in place of the ACL, and the result of
+    ``pack_acl``.
 
     Returns (payload, b"") unless the ACL is long and valid, so that errors keep their usual path.
     """
@@ -63,7 +64,8 @@ def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple
 
 
 def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[None, None, bytes]:
-    """``pack_acl`` of the next ``count`` entries; b"" unless they are many and valid."""
+    """``pack_acl`` for the next ``count`` entries, in steps. Returns b"" if the ACL is short or
+    invalid, or the feature level removes repeated entries. The caller then uses ``pack_acl``."""
     if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
         return b""
     head = msgpack.Packer().pack_array_header
@@ -74,7 +76,8 @@ def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[N
         if len(entries) < size:
             return b""
         try:
-            packed = pack_acl(entries, bounds) or msgpack.packb(entries)  # Open, if alone.
+            # ``pack_acl`` returns b"" for a piece that consists of the open entry alone.
+            packed = pack_acl(entries, bounds) or msgpack.packb(entries)
         except InvalidAclError:
             return b""
         pieces.append(packed[len(head(size)) :])

@@ -17,15 +17,15 @@ LONG_COMMAND_BYTES: Final = 64 * KIB
 _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 """A transaction of this size can take more than one step."""
 DECODED_BYTES: Final = 16 * KIB
-"""Of a transaction or a change of the accounts, in one step: 2,000 short operations."""
+"""The bytes of a transaction or account edit that one step decodes: 2,000 short operations."""
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
-"""The array header and the kind, without and with a history limit."""
+"""The first bytes (array header and kind) of a transaction, without and with a history limit."""
 _ACCOUNTS_HEAD: Final = commands.edit_accounts(b"", 0, [])[:4]
-"""The array header and the kind."""
+"""The first bytes (array header and kind) of an account edit."""
 
 
 def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, list[Any]]]:
-    """``commands.decode``, with pauses in a long transaction or change of the accounts."""
+    """``commands.decode``, with pauses in a long transaction or account edit."""
     if len(payload) <= LONG_COMMAND_BYTES or not has_list(payload):
         return decode(payload)
     wall_ms, log_ms = STAMP.unpack_from(payload)
@@ -55,7 +55,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
 
 
 def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
-    """Whether applying a command that is no simple write takes several steps."""
+    """Whether a command that ``apply_writes`` does not handle is expected to take several steps."""
     if is_transaction(payload):
         return len(payload) > _STEP_BYTES
     if len(payload) > _STEP_BYTES:
@@ -68,7 +68,7 @@ def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
 
 
 def has_list(payload: bytes) -> bool:
-    """Whether an entry is a transaction or a change of the accounts, found without decoding it."""
+    """Whether an entry is a transaction or an account edit, found without decoding it."""
     return is_transaction(payload) or payload.startswith(_ACCOUNTS_HEAD, STAMP.size)
 
 

@@ -33,7 +33,7 @@ from coord.store.tables.records import Undo, roll_back
 from coord.store.tables.write_behind import BehindTable
 
 NOT_TRIED: Final = -2
-"""ZooKeeper's RuntimeInconsistency: the result of operations behind the one that failed."""
+"""ZooKeeper's RuntimeInconsistency, the result of each operation after the one that failed."""
 _CREATE: Final = requests.CREATE
 _DELETE: Final = requests.DELETE
 _DONE: Final[tuple[Any, ...]] = (OK,)
@@ -48,12 +48,12 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
 }
 _ACL_AT: Final = {requests.CREATE: 3, requests.SET_ACL: 2}
 _COPIED_FROM: Final = 16
-"""Operations from which an undo log can cost more than copies."""
+"""From this many operations, copying the batch's changes can be cheaper than an undo log."""
 SHORT_BYTES: Final = LEVEL_1.txn_bytes
 """A command of this size cannot exceed any feature level's limit on paths and data."""
 _SIZED: Final = (bytes, str)
 _LIGHT_STEP: Final = 3 * STEP_OPERATIONS
-"""Operations measured in one step."""
+"""The number of operations whose size ``_excess`` adds up in one step."""
 
 
 def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
@@ -63,11 +63,13 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     *,
     is_short: bool = False,
 ) -> Generator[None, None, Outcome]:
-    """Run a transaction against the tree of ``ctx``; on failure the tree is as it was.
+    """Apply a transaction to the tree of ``ctx``, and roll it back if an operation fails.
 
-    The outcome of a failure is TransactionError's code with (message, one code per operation): 0
-    before the one that failed, its own, −2 behind it. ``history_bytes``: the limit of the server
-    that proposed it, if not the default. ``is_short``: the command has at most SHORT_BYTES.
+    A failure has TransactionError's code and the body (message, one code per operation). The codes
+    are 0 before the failed operation, then its own code, then NOT_TRIED.
+
+    ``history_bytes`` is the proposing server's limit on the transaction's history, or 0 for the
+    default. ``is_short`` says that the command has at most SHORT_BYTES.
     """
     tree = ctx.tree
     if not is_short or len(operations) > tree.bounds.txn_operations:
@@ -129,7 +131,8 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
 
 
 def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, Layer]]:
-    """Prepare for a rollback, from the returned copies or else from ``undo``."""
+    """Prepare for a rollback. Returns copies of the batch's changes, or an empty list if the
+    changes will be recorded in ``undo`` instead."""
     tree.counted = []
     copies = _copies(tree, operations) if operations >= _COPIED_FROM else []
     if not copies:
@@ -147,7 +150,7 @@ def _end(tree: Tree) -> list[tuple[int, int]]:
 
 
 def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
-    """Any operation but a set. The frequent ones are called directly, which compiles to C calls."""
+    """Apply any operation but a set. Frequent ones are called directly, which compiles to C."""
     if kind == _CREATE:
         _, path, data, acl, mode, ttl_ms = operation
         created, stat = tree.create(path, data, acl, mode, ttl_ms)
@@ -173,16 +176,19 @@ def _takes_steps(operation: list[Any]) -> bool:
 def _prepare(
     ctx: ApplyContext, operation: list[Any], unloaded: bytes
 ) -> Generator[None, None, None]:
-    """The long parts of an operation. ``unloaded``: the ACL that has stopped its first attempt."""
+    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is the ACL at
+    which the previous attempt stopped, if any."""
     kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
-        tree.write_parent()  # The count skips the children of a znode that claims to have none.
+        # Update the parent first, because the count skips a znode whose child count is 0.
+        tree.write_parent()
         yield from measure_ahead(tree, operation[1])
         yield
     acl = operation[_ACL_AT[kind]] if kind in _ACL_AT else None
     if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
         tree.packed_acl = yield from pack_in_steps(iter(acl), len(acl), tree.bounds)
-    yield from load_in_steps(unloaded)  # Last, because a read could evict it during another pause.
+    # This comes last, because a read during a later pause could evict the ACL from the cache.
+    yield from load_in_steps(unloaded)
 
 
 def _restore(
@@ -213,7 +219,7 @@ def _failed(failure: RequestError, done: int, count: int, bounds: Bounds) -> Out
 
 
 def _orders(comparison: list[Any]) -> bool:
-    """Whether it orders values, which reads a whole value however short its operand is."""
+    """Whether a comparison applies < or > to the value, which requires reading all of it."""
     return bool(comparison[2] == "value" and comparison[3] in ("<", ">"))
 
 
@@ -232,7 +238,7 @@ def _excess(operations: list[list[Any]], bounds: Bounds) -> Generator[None, None
 
 
 def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
-    """What the batch has written so far, if copying that is cheaper than an undo log."""
+    """Copy the batch's uncommitted changes, or return [] if an undo log is cheaper."""
     all_ = tree.tables
     used = (all_.nodes, all_.blobs, all_.ephemerals, all_.reap, all_.gone, all_.graves)
     tables = cast("tuple[BehindTable, ...]", used)
@@ -242,6 +248,6 @@ def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
 
 
 def _watch(tree: Tree, undo: Undo | None) -> None:
-    """Have every table of the tree record what it changes (None: stop)."""
+    """Make every table of the tree record its changes in ``undo``. None stops the recording."""
     tree.nodes.undo = tree.blobs.undo = tree.ephemerals.undo = undo
     tree.reap.undo = tree.gone.undo = tree.tombstones.undo = undo

@@ -27,8 +27,11 @@ _VERSION: Final = b"version="
 
 
 def publish_members(ctx: ApplyContext, payload: bytes) -> None:
-    """A membership was applied: write the node if the list of servers differs, as an ordinary
-    change of data. Its time is 0: the entry carries none. Raises CorruptionError."""
+    """Update /zookeeper/config for a new membership, if the list of servers has changed.
+
+    The update is an ordinary set. Its mtime is 0, because a membership entry has no timestamp.
+    Raises CorruptionError.
+    """
     try:
         listed = _servers(Membership.decode(payload))
     except ValueError as error:
@@ -46,7 +49,8 @@ def publish_members(ctx: ApplyContext, payload: bytes) -> None:
 
 
 def _servers(membership: Membership) -> bytes:
-    """The lines of the members; empty if one advertises no address that can be dialled."""
+    """One line per member. The result is empty if a member has an address that cannot be dialled,
+    unless that member has the election port of a reconfig request."""
     members = membership.members
     if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):
         return b""
@@ -57,18 +61,18 @@ def _servers(membership: Membership) -> bytes:
 def _line(member: Member, *, with_client: bool) -> str:
     host, _, port = member.peer.rpartition(":")
     role = "participant" if member.role is MemberRole.VOTER else "observer"
-    # Elections have no port of their own here, but readers refuse two that are equal.
+    # coord has no election port, but parsers reject one that equals the peer port.
     beside = int(port) + 1 if int(port) < _PORT_MAX else int(port) - 1
     client = f";{member.client}" if with_client else ""
     return f"server.{member.id}={host}:{port}:{member.election_port or beside}:{role}{client}\n"
 
 
 def is_address(address: str) -> bool:
-    """Whether it has the form "host:port"."""
+    """Whether ``address`` has the form "host:port"."""
     found = _ADDRESS.fullmatch(address)
     return found is not None and int(found["port"]) <= _PORT_MAX
 
 
 def can_dial(address: str) -> bool:
-    """Whether others can be told to dial "host:port"."""
+    """Whether ``address`` is a valid "host:port" whose host is not a wildcard."""
     return is_address(address) and not address.startswith(_EVERYWHERE)

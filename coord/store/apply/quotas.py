@@ -36,9 +36,9 @@ from coord.store.tables.znode_record import Node, is_at, raw_path_of
 
 COUNTED_AT_ONCE: Final = 200
 _COUNTED_BYTES: Final = 1_024
-"""Each this many bytes of a record count as one more znode in a step."""
+"""When sizing a step, this many bytes of a record count as one more znode."""
 _COPY_WEIGHT: Final = 3
-"""In ``acl_bytes``, of copying one entry of ``limited``."""
+"""The cost of copying one entry of ``limited``, in units of ``acl_bytes``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _QUOTA_ROOT: Final = QUOTA.encode()
@@ -51,12 +51,12 @@ _NUMBER: Final = re.compile(
 )
 
 _counted: Final = struct.Struct(">I52xii").unpack_from
-"""Of a node's record: checksum, data length, child count."""
+"""Reads the checksum, data length and child count from a znode record."""
 
 _Child = tuple[bytes, int, int, int]
 """Path, data length, child count, size of the record."""
 Numbers = dict[str, int]
-"""What a limits or stats node says; a missing number counts as −1."""
+"""The values in a limits or stats znode, by name. A missing value counts as −1."""
 
 
 class QuotaTree(Protocol):
@@ -76,10 +76,10 @@ class QuotaTree(Protocol):
 
 
 def check_room(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
-    """A write to the node ``raw`` would add ``nodes`` nodes and ``size`` bytes.
+    """Check the quota for a write that adds ``nodes`` znodes and ``size`` bytes at path ``raw``.
 
-    Like ZooKeeper's, a hard limit that is passed already refuses every change of its number but
-    deletes. Raises QuotaExceededError.
+    Raises QuotaExceededError if the write changes a quantity and leaves it above its hard limit. As
+    in ZooKeeper, that includes a set that reduces the size. Deletes are not checked.
     """
     root = quota_of(tree.limited, raw)
     if root is None:
@@ -102,7 +102,7 @@ def check_room(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
 
 
 def charge(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
-    """The node ``raw`` came, went or was written: its subtree holds that much more."""
+    """Add ``nodes`` and ``size``, which may be negative, to the usage of the quota over ``raw``."""
     root = quota_of(tree.limited, raw)
     stats = None if root is None else _read(tree, root, _STATS)
     if root is None or stats is None:
@@ -113,7 +113,8 @@ def charge(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
 
 
 def node_came(tree: QuotaTree, raw: bytes) -> None:
-    """A node was created below /zookeeper/quota: a limit takes force, or is counted against."""
+    """Handle a create below /zookeeper/quota. A limits znode activates the quota, and a stats znode
+    receives the subtree's current usage."""
     root, name = _split(raw)
     if root and name == _LIMITS:
         _set_limited(tree, tree.limited | {root})
@@ -138,13 +139,13 @@ def measure_ahead(tree: QuotaTree, path: str) -> Iterator[None]:
 
 
 def has_counted(path: str) -> bool:
-    """Whether creating the node ``path`` counts a subtree."""
+    """Whether ``path`` is a quota's stats znode, whose creation counts the subtree."""
     root, name = _split(path.encode())
     return path.startswith(f"{QUOTA}/") and bool(root) and name == _STATS
 
 
 def node_went(tree: QuotaTree, raw: bytes) -> None:
-    """A node was deleted below /zookeeper/quota."""
+    """Handle a delete below /zookeeper/quota. Deleting a limits znode ends the quota."""
     root, name = _split(raw)
     if name == _LIMITS:
         _set_limited(tree, tree.limited - {root})
@@ -158,7 +159,7 @@ def _set_limited(tree: QuotaTree, limited: frozenset[bytes]) -> None:
 
 
 def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[bytes]:
-    """Roots of the limited subtrees in a tree as it is stored. Raises CorruptionError."""
+    """The roots of all subtrees that have a quota in the stored tree. Raises CorruptionError."""
     found: set[bytes] = set()
     waiting = [_QUOTA_ROOT]
     while waiting:
@@ -173,13 +174,13 @@ def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[byt
 
 
 def _split(raw: bytes) -> tuple[bytes, bytes]:
-    """(root of the subtree, name) of a node below /zookeeper/quota."""
+    """Split a path below /zookeeper/quota into the root of its subtree and its last name."""
     quota_path, _, name = raw.rpartition(b"/")
     return quota_path[len(_QUOTA_ROOT) :], name
 
 
 def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
-    """The innermost limited subtree that a node lies in."""
+    """The root of the innermost subtree with a quota that contains the path ``raw``, if any."""
     if raw.startswith(_SYSTEM) and raw[len(_SYSTEM) :][:1] in (b"", b"/"):
         return None
     end = len(raw)
@@ -196,7 +197,7 @@ def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
 
 
 def _find(tree: QuotaTree, root: bytes, name: bytes) -> tuple[bytes, bytes | None]:
-    """(key, record) of the limits or stats node of a subtree."""
+    """The key and record of a subtree's limits or stats znode. The record is None if missing."""
     raw = _QUOTA_ROOT + root + b"/" + name
     key = tree.keys.key(raw)
     record = tree.nodes.load(key)
@@ -204,7 +205,7 @@ def _find(tree: QuotaTree, root: bytes, name: bytes) -> tuple[bytes, bytes | Non
 
 
 def _read(tree: QuotaTree, root: bytes, name: bytes) -> Numbers | None:
-    """None without the node; what does not read as numbers is left out."""
+    """Parse a subtree's limits or stats znode, skipping malformed values. None if it is missing."""
     _, record = _find(tree, root, name)
     if record is None:
         return None
@@ -250,10 +251,10 @@ def count_subtree(
             if children:
                 waiting.append((path, b""))
             if work >= COUNTED_AT_ONCE:
-                # The rest comes after these children's subtrees, which keeps ``waiting`` short.
+                # Resume this parent after the subtrees found so far, to keep ``waiting`` short.
                 waiting.insert(below, (parent, path[len(parent) + 1 :]))
                 break
-        del found  # Its cursor must not outlive a pause.
+        del found  # The scan's cursor must not stay open across a yield.
         work += 10
         if work >= COUNTED_AT_ONCE:
             work = 0
@@ -264,7 +265,7 @@ def count_subtree(
 def _stored_children(
     txn: ReadTxn | WriteTxn, tables: Tables, keys: PathKeys, parent: bytes, after: bytes = b""
 ) -> Iterator[_Child]:
-    """A node's children whose names sort after ``after``. Raises CorruptionError."""
+    """The children of ``parent`` whose names sort after ``after``. Raises CorruptionError."""
     stem = parent + b"/"
     for key, record in txn.scan(tables.nodes, *children_range(keys.prefix(parent), after)):
         crc, size, children = _counted(record)

@@ -11,10 +11,10 @@ from coord.store.tables.znode_record import TTL_FIELDS, Node
 
 
 def reapable(txn: ReadTxn, tables: Tables, log_ms: int, limit: int) -> list[tuple[str, int, int]]:
-    """(path, mzxid, pzxid) of at most ``limit`` nodes that may be reaped at ``log_ms``.
+    """The (path, mzxid, pzxid) of up to ``limit`` znodes that may be deleted at ``log_ms``.
 
-    TTL nodes without children whose time since the last write is over, containers that have lost
-    their last child; those due longest first.
+    These are childless TTL znodes whose TTL has elapsed since the last write, and containers that
+    have lost their last child. Containers come first, then TTL znodes by due time.
     """
     found: list[tuple[str, int, int]] = []
     for key, record in txn.scan(tables.reap, b"", U64.pack(log_ms + 1)):
@@ -51,7 +51,7 @@ def _indexed(txn: ReadTxn, tables: Tables, node_key: bytes, path: str) -> bytes:
 
 
 def apply_reap(ctx: ApplyContext, path: str, mzxid: int, pzxid: int) -> None:
-    """Delete the node if it still is as the leader saw it and its time is over. Body: ()."""
+    """Delete the znode if it is due and has not changed since the leader chose it."""
     kind = commands.REAP_NODE
     try:
         key, record = ctx.tree.find(path)

@@ -24,7 +24,8 @@ from coord.store.tables.sessions import session_key
 
 _CHECKPOINT_MASK: Final = SESSION_FOLD_ENTRIES - 1
 _FORGOTTEN_MAX: Final = 1_000
-"""Ended sessions forgotten at a block's end; entries of one block end 64 by themselves."""
+"""The most records of ended sessions that are deleted at the end of one block. This keeps up with
+the 64 sessions that a block of closes and expiries can end."""
 EARLY_TRIM_LEVEL: Final = 2
 """From this feature level, history that is an eighth over its size limit is trimmed at once."""
 _OPERATION_BYTES: Final = 4_096
@@ -33,7 +34,7 @@ _PAGE_BYTES: Final = 32 * _OPERATION_BYTES
 
 
 def last_checkpoint(index: int) -> int:
-    """Index of the newest fold at or before ``index``."""
+    """The index of the last regular session checkpoint at or before ``index``."""
     return index & ~_CHECKPOINT_MASK
 
 
@@ -43,7 +44,7 @@ def floor_of(first_block: int) -> int:
 
 
 def end_block(ctx: ApplyContext) -> Steps[None]:
-    """The entry just applied was the last of its journal block."""
+    """Complete the journal block that the last applied entry ended, and run any due maintenance."""
     index = ctx.index
     ctx.journal.end_block(index)
     if not index & _CHECKPOINT_MASK or _is_oversized(ctx):
@@ -59,17 +60,18 @@ def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
     """Drop the complete blocks that start at or before revision ``through``."""
     stop = min(block_of(through) + 1, block_of(ctx.index))
     if ctx.first_block < stop:
-        yield from _checkpoint_sessions(
-            ctx
-        )  # A restart could no longer recover the sessions from these rows.
-        # The next trim finds it again. Not every replica has stored the incomplete block yet.
+        # A restart recovers sessions from journal rows, so checkpoint them before rows are dropped.
+        yield from _checkpoint_sessions(ctx)
+        # Leave ``oldest_ms`` for the next trim to read. The oldest block may be the incomplete one,
+        # which replicas store at different times.
         ctx.oldest_ms = None
     while ctx.first_block < stop:
         yield from _drop_block(ctx)
 
 
 def _is_oversized(ctx: ApplyContext) -> bool:
-    """The entries between two regular folds can add a gigabyte of history."""
+    """Whether history must be trimmed before the next regular session checkpoint. The entries
+    between two checkpoints can add a gigabyte."""
     if ctx.history_size <= ctx.limits.history_bytes * 9 // 8:
         return False
     record = ctx.others("facts").load(FEATURE_LEVEL)
@@ -77,15 +79,18 @@ def _is_oversized(ctx: ApplyContext) -> bool:
 
 
 def _checkpoint_sessions(ctx: ApplyContext) -> Steps[None]:
-    """Write the sessions that changed since the last fold."""
+    """Write the sessions that have changed since the last checkpoint."""
     for row in ctx.sessions.checkpoint(ctx.index):
         ctx.put("sessions", session_key(row.id), row.encode()[CRC_BYTES:])
         yield from _worked(ctx, 1)
 
 
 def _trim(ctx: ApplyContext) -> Steps[None]:
-    """Drop the oldest blocks, one by one: by count, age and size. Right after a fold, as unfolded
-    ones are needed."""
+    """Drop the oldest blocks until history is within its limits on entries, size and age.
+
+    This must directly follow a session checkpoint. A restart recovers sessions from the journal
+    rows after the last checkpoint, so dropping those would lose sequence numbers and results.
+    """
     limits = ctx.limits
     while block_end(ctx.first_block) <= ctx.index and (
         block_end(ctx.first_block) <= ctx.index - limits.history_entries
@@ -97,8 +102,8 @@ def _trim(ctx: ApplyContext) -> Steps[None]:
 
 
 def _drop_block(ctx: ApplyContext) -> Steps[None]:
-    """Delete the oldest block. Its checksums were verified on becoming the oldest, and a wrong one
-    would show in the digest."""
+    """Delete the oldest block. Its records are not verified here, but a corrupt checksum would
+    change the digest."""
     block = ctx.first_block
     start, stop = block_key(block), block_key(block + 1)
     while page := _journal_page(ctx, start, stop):
@@ -129,15 +134,15 @@ def _worked(ctx: ApplyContext, operations: int) -> Steps[None]:
 
 
 def _oldest_ms(ctx: ApplyContext) -> int | None:
-    """log_ms of the first row that is kept."""
+    """The log time of the oldest journal row, or None if the journal is empty."""
     for key, record in ctx.txn.scan(ctx.tables.journal, block_key(ctx.first_block)):
         return next(rows_of(unseal("journal", key, record))).log_ms
     return None
 
 
 def _purge_tombstones(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
-    """Delete tombstones and superseded blobs that no kept row can name, now that the history floor
-    moves from ``before``. One transaction may have left a thousand."""
+    """Delete the tombstones and replaced blobs that history no longer needs after its floor moves
+    from ``before`` to ``floor``. One transaction may have left a thousand."""
     tree, table = ctx.tree, ctx.tables.graves
     for tombstone, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.tombstones.store(tombstone, None)
@@ -160,8 +165,8 @@ def in_pages(
 
 
 def _forget_ended(ctx: ApplyContext) -> None:
-    """Drop the post-mortems whose time is over, and the rest at the next blocks' ends: all sessions
-    may have ended at once."""
+    """Delete the records of ended sessions whose retention has elapsed. All sessions may have ended
+    at once, so any beyond _FORGOTTEN_MAX are left for later blocks."""
     table = ctx.tables.ended_order
     ctx.ended_due = None
     due: list[bytes] = []

@@ -26,7 +26,7 @@ from coord.store.tables.sessions import SessionDetails, SessionInfo, SessionRow,
 def open_session(
     ctx: ApplyContext, timeout_ms: int, secret_hash: bytes, address: str, client: str
 ) -> None:
-    """The session's id is the entry's index. Body: (secret_hash,)."""
+    """Open a session whose id is the entry's index. Reply body: (secret_hash,)."""
     index, kind = ctx.index, commands.OPEN_SESSION
     if ctx.tree.bounds is LEVEL_1 and ctx.sessions.count >= ctx.limits.sessions:
         ctx.refuse(kind, 0, 0, 0, LimitError(f"{ctx.sessions.count} sessions are open, the most"))
@@ -50,9 +50,10 @@ def attach_session(
     address: str,
     restart_seq: bool,
 ) -> None:
-    """The session's generation grows by one, unless this is the last attach again.
+    """Increment the session's generation, which fences off writes from its previous connection.
 
-    Body: (nonce, last_seq).
+    A duplicate of the last attach, recognised by its nonce, changes nothing. Reply body: (nonce,
+    last_seq).
     """
     kind = commands.ATTACH_SESSION
     row = ctx.sessions.get(session)
@@ -78,7 +79,7 @@ def attach_session(
 def close_session(
     ctx: ApplyContext, session: int, generation: int, seq: int, acked: int
 ) -> Steps[None]:
-    """End a session at its client's wish; sequenced like a write."""
+    """End a session at its client's request. The command has a sequence number, like a write."""
     row = ctx.sessions.get(session)
     refused = obstacle(row, generation, seq, acked, ctx.limits.writes_in_flight)
     if refused is not None:
@@ -98,7 +99,8 @@ def close_session(
 def expire_session(
     ctx: ApplyContext, session: int, generation: int, reason: dict[str, Any]
 ) -> Steps[None]:
-    """End a session that went silent; void if it was attached again since."""
+    """End a session whose heartbeats have stopped, unless it has been attached again since the
+    leader proposed the expiry."""
     kind = commands.EXPIRE_SESSION
     row = ctx.sessions.get(session)
     if row is None:
@@ -117,7 +119,7 @@ def expire_session(
 
 
 def end_all_sessions(ctx: ApplyContext) -> Steps[None]:
-    """End every session (the first entry after a restore). Body: (how many,)."""
+    """End every session, as part of a restore. Reply body: (number of sessions,)."""
     kind = commands.END_ALL_SESSIONS
     reason = {"kind": "all ended"}
     ids = ctx.sessions.open_ids()
@@ -137,7 +139,7 @@ def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
 
 
 def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[None]:
-    """Delete the session's ephemerals and write its post-mortem."""
+    """Delete the session's ephemeral znodes and write its record to the table ``ended``."""
     prefix = U64.pack(row.id)
     owned: list[str] = []
     for key, record in in_pages(ctx, ctx.tables.ephemerals, prefix, successor(prefix)):
@@ -182,7 +184,8 @@ def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[No
 
 
 def _forget(ctx: ApplyContext, row: SessionRow) -> None:
-    """The session is no longer open; after its row in the journal has been written."""
+    """Remove the session from the open ones. Write the entry's journal row first, because it takes
+    the client's address from the session."""
     ctx.drop("sessions", session_key(row.id))
     drop_parts(ctx, row.id)
     ctx.sessions.end(row.id)

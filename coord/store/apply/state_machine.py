@@ -77,12 +77,13 @@ _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
 class StateMachine:
     """The replicated state as of ``applied_index``.
 
-    ``digests`` are samples (index, digest), oldest first; ``_is_sampled`` says at which indexes.
-    ``membership`` is the packed raft Membership of the newest applied CONFIG entry, empty before.
+    ``digests`` holds (index, digest) samples, oldest first, at the indexes that ``_is_sampled``
+    selects. ``membership`` is the packed Raft membership of the newest applied CONFIG entry, or
+    empty if there has been none.
     """
 
     def __init__(self, env: WriteBehind, limits: ApplyLimits | None = None) -> None:
-        """Load the state, making an empty tree in an empty environment.
+        """Load the state, or create the initial tree if the environment is empty.
 
         Raises CorruptionError, NewerFormatError.
         """
@@ -94,8 +95,8 @@ class StateMachine:
         self._facts = cast("BehindTable", self._tables.facts)
         self._is_applying = False
         self._sampled_ms = -DIGEST_SAMPLE_MS
-        """Log time of the last sample. A member that forgets it in a restart may sample where
-        others do not, until the next index that everyone samples."""
+        """The log time of the last digest sample. It is not stored, so after a restart this server
+        may sample other indexes than its peers, until the next index that all servers sample."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -121,7 +122,7 @@ class StateMachine:
         cast("BehindTable", self._tables.journal).late = self._late_tail
         self._ctx = self._new_context()
 
-    # -- what it stands at ------------------------------------------------------------------------
+    # -- current state -----------------------------------------------------------------------------
 
     @property
     def applied_index(self) -> int:
@@ -130,12 +131,11 @@ class StateMachine:
 
     @property
     def applied_term(self) -> int:
-        """Its term."""
         return self._state.term
 
     @property
     def log_ms(self) -> int:
-        """Newest log time applied; never decreases."""
+        """The newest applied log time. It never decreases."""
         return self._state.log_ms
 
     @property
@@ -150,13 +150,13 @@ class StateMachine:
 
     @property
     def data_bytes(self) -> int:
-        """Those that the quota counts: all but history's, which nobody can delete and which has a
-        bound of its own."""
+        """The bytes that count towards the storage quota. History is excluded, because clients
+        cannot delete it and it has a limit of its own."""
         return max(0, self.replicated_bytes - self._state.history_size)
 
     @property
     def history_bytes(self) -> int:
-        """The size of the history, including large values that only it refers to."""
+        """The size of the history, including blobs that only history refers to."""
         return self._state.history_size
 
     @property
@@ -166,11 +166,12 @@ class StateMachine:
 
     @property
     def was_misapplied(self) -> bool:
-        """Whether the last entries were applied by a release that does not know their level."""
+        """Whether the last entries were applied by a release that does not support their feature
+        level."""
         return self._state.format < min(self.feature_level, NEWEST_FORMAT)
 
     def result_of(self, session: int, seq: int) -> Result | None:
-        """(code, revision, body) of a write of an open or lately ended session, if kept."""
+        """The stored (code, revision, body) of a write by an open or recently ended session."""
         if self.sessions.get(session) is not None:
             return self.sessions.results_of(session, seq)
         ended = self.ended_session(session)
@@ -180,7 +181,7 @@ class StateMachine:
         return results.decode(seq - ended["acked"] - 1)
 
     def ended_session(self, session: int) -> dict[str, Any] | None:
-        """The post-mortem of a session that ended at most ten minutes of log time ago.
+        """The record of a session that ended within the last ten minutes of log time.
 
         Keys: session, reason (a dict with "kind"), generation, secret_hash, timeout_ms, client,
         address, attaches [(revision, wall_ms, address)], opened_revision, opened_wall_ms,
@@ -195,7 +196,7 @@ class StateMachine:
         return decode_ended(unseal("ended", key, record))
 
     def ended_since(self, log_ms: int, limit: int, before: int = 0) -> list[int]:
-        """Up to ``limit`` sessions that have ended since that log time, newest first. The list
+        """Up to ``limit`` sessions that have ended since ``log_ms``, newest first. The list
         continues after the session ``before``, if one is given."""
         stop = None
         if before:
@@ -209,12 +210,13 @@ class StateMachine:
             found = txn.scan_back(self._tables.ended_order, U64.pack(due_ms), stop)
             return [U64.unpack_from(key, U64.size)[0] for key, _ in islice(found, limit)]
 
-    # -- changing it ------------------------------------------------------------------------------
+    # -- applying entries --------------------------------------------------------------------------
 
     def adopt_cluster(self, cluster_id: bytes, history_id: int) -> None:
-        """Enter the cluster's identity, before the first entry is applied.
+        """Store the cluster's identity in a tree that has not applied any entry.
 
-        Raises MisuseError afterwards, or if it has another identity already.
+        Repeating the call has no effect. Raises MisuseError if the tree already has entries or a
+        different identity.
         """
         if (self.cluster_id, self.history_id) == (cluster_id, history_id):
             return
@@ -228,10 +230,10 @@ class StateMachine:
         self.cluster_id, self.history_id = cluster_id, history_id
 
     def apply(self, slices: list[LogSlice]) -> AppliedBatch:
-        """Apply consecutive entries from ``applied_index`` + 1 on, however they are cut.
+        """Apply any number of consecutive entries, starting at ``applied_index`` + 1.
 
-        Raises StorageError or one of the environment's ``failures``: nothing after the entries
-        that ``applied_index`` then names was applied.
+        Raises StorageError or one of the environment's ``failures``. Some entries may have been
+        applied by then, and ``applied_index`` names the last of them.
         """
         batch: AppliedBatch | None = None
         rest = slices
@@ -250,12 +252,14 @@ class StateMachine:
     def apply_steps(
         self, slices: list[LogSlice], changes_max: int = 0
     ) -> Generator[None, None, AppliedBatch]:
-        """``apply`` in steps of about 250 operations, so that others can be served in between.
+        """Apply one batch in steps of about 250 operations, so that other work can run in between.
 
-        ``slices``: at most to the next sampled index (``split_batch``). Nothing is visible before
-        the last step. Closing the generator early applies nothing. With ``changes_max``, the batch
-        ends early at a transaction or session end that brings it to that many changes or to
-        much history, and before a long one, so that earlier results do not wait for it.
+        ``slices`` must not extend past the next index that may be sampled (see ``split_batch``). No
+        change is visible before the last step, and closing the generator early applies nothing.
+
+        A positive ``changes_max`` lets the batch end early, so that finished results do not wait
+        for slow entries. It then ends before a slow command, after large ACLs, or after a command
+        such as a transaction that brings it to ``changes_max`` changes or SPILL_BYTES of history.
         """
         assert not self._is_applying, "batches are applied one after the other"
         ctx, term = self._ctx, slices[0].term
@@ -284,44 +288,44 @@ class StateMachine:
         finally:
             self._is_applying = False
 
-    # -- folding ----------------------------------------------------------------------------------
+    # -- flushing ----------------------------------------------------------------------------------
 
     @property
     def must_flush(self) -> bool:
-        """No more may be applied before a fold begins, because much has gathered. After one that
-        failed: before one succeeds."""
+        """Whether apply must wait until a flush has begun, because the write buffer is due for one.
+        After a failed flush, apply must wait until one succeeds."""
         return self._env.is_flush_due()
 
     @property
     def is_flushing(self) -> bool:
-        """A fold is under way; entries may be applied meanwhile."""
+        """Whether a flush is in progress. Entries may be applied meanwhile."""
         return self._env.is_flushing
 
     @property
     def flushes(self) -> int:
-        """Folds so far."""
+        """The number of completed flushes."""
         return self._env.flushes
 
     def flush_tree(self) -> None:
-        """Write what was applied to the engine, at once.
+        """Write all applied changes to the engine, blocking until that is done.
 
-        Raises StorageError: then what is there is as it was.
+        Raises StorageError, in which case the unwritten changes stay in memory.
         """
         self._env.flush()
 
     def flush_step(self) -> None:
-        """Begin a fold, or take a step of the one under way. Raises as ``flush_tree`` does."""
+        """Take one step of a flush, beginning one if necessary. Raises as ``flush_tree`` does."""
         if not self._env.is_flushing:
             self._env.begin_flush()
         self._env.flush_step()
 
     def begin_flush(self) -> None:
-        """Begin one, if anything is to be folded and none is under way."""
+        """Begin a flush if there are unflushed changes and none is in progress."""
         if self._env.has_pending and not self._env.is_flushing:
             self._env.begin_flush()
 
     def abort_flush(self) -> None:
-        """Stop the fold under way, if there is one. The next one repeats it."""
+        """Stop the current flush, if there is one. The next flush writes its changes."""
         self._env.abort_flush()
 
     def flush_steps(self) -> Steps[None]:
@@ -332,7 +336,7 @@ class StateMachine:
             self.flush_step()
 
     def _store_state(self) -> None:
-        """Add the state record and the samples to the flush that begins."""
+        """Add the state record and the digest samples to the flush that is about to begin."""
         totals = self._env.totals  # Setting up a tree commits records outside any batch.
         state = self._state._replace(digest=totals.digest & MASK, size=totals.size)
         self._state = self._env.head = state
@@ -342,7 +346,6 @@ class StateMachine:
             self._env.amend(self._tables.meta, SAMPLES, seal(SAMPLES, packed))
 
     def _new_context(self) -> ApplyContext:
-        """Working state for entries that follow the applied ones."""
         ctx = ApplyContext(
             self._env.write(),
             self._tables,
@@ -361,7 +364,17 @@ class StateMachine:
     def _apply_slice(
         self, ctx: ApplyContext, entries: LogSlice, changes_max: int
     ) -> Generator[None, None, bool]:
-        """Apply one slice. True if the batch is full, which may leave a part of the slice."""
+        """Apply one slice. Returns True if the batch must end, possibly before the slice does.
+
+        Each iteration first passes the entries up to the end of the journal block to
+        ``apply_writes``, which applies single writes in a tight loop and cannot pause. If that loop
+        stops at an entry that it cannot handle, ``apply_command`` applies that one entry, in steps
+        if necessary. ``ctx.work`` estimates the operations since the last yield, and the generator
+        yields once it reaches STEP_OPERATIONS.
+
+        Pauses and batch boundaries differ between servers, so they must not affect what is stored.
+        Maintenance that changes records (``end_block``) runs at fixed indexes instead.
+        """
         if entries.kind is not EntryKind.NORMAL:
             yield from _apply_other(ctx, entries)
             return False
@@ -378,14 +391,19 @@ class StateMachine:
             stop = min(count, block_end(block_of(first + at)) - first + 1)
             payload = payloads[at]
             must_load_acl = False
-            if not is_transaction(payload) and not may_have_long_acl(payload):  # Decoded in steps.
+            # Transactions and long ACLs are decoded in steps, so they bypass the fast loop.
+            if not is_transaction(payload) and not may_have_long_acl(payload):
                 try:
                     at = apply_writes(ctx, entries, at, stop)
                 except UnloadedAclError:
+                    # The entry at ``ctx.index`` had no effect. ``apply_command`` loads the ACL in
+                    # steps and applies the entry again.
                     must_load_acl = True
                     at = ctx.index - first
                     ctx.index -= 1
             ctx.work += at - start
+            # The entry at ``at`` needs the general path, unless the fast loop has only reached the
+            # end of its range or used up the ACL budget.
             if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
                 payload = payloads[at]
                 changes_before = len(ctx.tree.changes)
@@ -403,9 +421,10 @@ class StateMachine:
                     len(ctx.tree.changes) >= changes_max or ctx.totals.size > SPILL_BYTES
                 )
                 if added_changes > STEP_OPERATIONS:
-                    yield  # Writing its journal row has taken a step.
+                    yield  # Writing the journal row of so many changes took a whole step.
             if ctx.tree.acl_bytes > STEP_ACL_BYTES:
                 ctx.tree.acl_bytes = 0
+                # Force a yield before the next entry.
                 ctx.work = STEP_OPERATIONS
                 is_full = may_end_early
             if not ctx.index % JOURNAL_BLOCK_ENTRIES:
@@ -420,7 +439,7 @@ class StateMachine:
         return is_late or not state.applied & _SAMPLE_MAX_MASK
 
     def _adopt(self, ctx: ApplyContext, term: int, facts: Layer) -> AppliedBatch:
-        """The transaction is committed: its state is the state."""
+        """Publish the state of a batch whose transaction has just been committed."""
         tree = ctx.tree
         self.node_count += tree.added_nodes
         self.ephemeral_count += tree.added_ephemerals
@@ -431,7 +450,8 @@ class StateMachine:
             self._read_facts(facts)
         state, batch = ctx.end_batch(term)
         if state.format != self._state.format:
-            self._env.request_flush()  # An older release then refuses the tree's file at once.
+            # Flush the new format soon, so that an older release refuses to open the tree.
+            self._env.request_flush()
         self._state = self._env.head = state
         if self._is_sampled(state):
             self._sampled_ms = state.log_ms
@@ -462,21 +482,21 @@ class StateMachine:
             self.membership = records[MEMBERSHIP][CRC_BYTES:]
 
     def _load_tail(self, txn: ReadTxn) -> JournalTail:
-        """The block that the next entry's row belongs to."""
+        """Load the incomplete journal block to which the next entry's row belongs."""
         block = block_of(self.applied_index + 1)
         key = block_key(block)
         record = txn.get(key, None, self._tables.journal)
         return JournalTail.start(block, b"" if record is None else unseal("journal", key, record))
 
     def _late_tail(self) -> tuple[bytes, bytes] | None:
-        """The journal's partial block, if it has grown since somebody asked."""
+        """The key and record of the incomplete journal block, if it changed since the last call."""
         if self._tail is self._shown_tail:
             return None
         self._shown_tail = self._tail
         return self._tail.record()
 
     def _load_sessions(self, txn: ReadTxn) -> None:
-        """Rows as they were folded, ephemerals counted, and what came after the fold."""
+        """Load the stored session rows, count their ephemerals, and replay later writes."""
         table = self.sessions
         for key, record in txn.scan(self._tables.sessions, b""):
             unseal("sessions", key, record)
@@ -491,7 +511,8 @@ class StateMachine:
         self._replay(txn)
 
     def _replay(self, txn: ReadTxn) -> None:
-        """Recover sequence numbers and results of the writes after the last fold."""
+        """Recover from the journal the sequence numbers and results of the writes after the last
+        session checkpoint."""
         journal = self._tables.journal
 
         def spilled(key: bytes) -> bytes:
@@ -516,8 +537,8 @@ class StateMachine:
 
 
 def split_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
-    """Slices up to the next index that may be sampled, and the rest: digests are taken between
-    batches."""
+    """Split the slices after the next index that may be sampled. The digest is known only between
+    batches, so that index must end one."""
     stop = -(-slices[0].first // DIGEST_SAMPLE_ENTRIES) * DIGEST_SAMPLE_ENTRIES
     if slices[-1].last <= stop:
         return slices, []
@@ -531,7 +552,7 @@ def split_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]
 
 
 def _apply_other(ctx: ApplyContext, entries: LogSlice) -> Steps[None]:
-    """Entries that are no commands: a new leader's empty one, a membership."""
+    """Apply entries that are not commands: a new leader's no-op, or a membership."""
     for index, payload in enumerate(entries.payloads, entries.first):
         ctx.index = index
         if entries.kind is EntryKind.CONFIG:

@@ -115,9 +115,10 @@ _MODES: Final = {
 }
 
 OLD_VALUE_BYTES: Final = 256 * KIB
-"""Replaced and deleted blobs that one batch reads before it knows whether anyone watches them."""
+"""The bytes of replaced and deleted blobs that one batch reads for its watch events. Further
+flushed blobs are listed in ``unread``, and read only if a watcher needs them."""
 _LOADING_WEIGHT: Final = 16
-"""In ``acl_bytes``, of an ACL that must be decoded as well as copied."""
+"""The cost, in units of ``acl_bytes``, of each byte of an ACL that must also be decoded."""
 _ROLE_NEEDS: Final = {
     requests.CREATE: CREATE,
     requests.DELETE: DELETE,
@@ -132,9 +133,10 @@ _ROLE_NEEDS: Final = {
 class Tree:
     """The tree as the current batch of commands sees and changes it.
 
-    The caller sets the entry's ``index``, stamps, ``session`` and ``who`` before each command.
-    ``changes`` collects what watchers are told of the whole batch, ``row`` what history keeps of
-    the current entry. ``limited``: paths with a quota; ``over_quota``: by path, what passed one.
+    The caller sets the entry's ``index``, timestamps, ``session`` and ``who`` before each command.
+    ``changes`` collects the whole batch's changes for watchers, and ``row`` the current entry's
+    packed changes for the journal. ``limited`` holds the roots of the subtrees with a quota.
+    ``over_quota`` and ``unread`` are described in ``AppliedBatch``.
     """
 
     __slots__ = (
@@ -195,7 +197,7 @@ class Tree:
         self.tables = tables
         self.limited = limited
         self.measured: tuple[bytes, int, int] | None = None
-        """(root, znodes, bytes) of the subtree that the next create will ask for."""
+        """The (root, znodes, bytes) of a subtree, counted in advance for the next create."""
         self.packed_acl = b""
         """The next write's ACL, if ``long_acls`` has taken it out of the command."""
         self.keys = keys
@@ -210,40 +212,44 @@ class Tree:
         self._prefixes = keys.cache
         self._last_parent = self._last_parent_key = self._last_parent_record = b""
         self._added_children = 0
-        """The creates, or if negative the deletes, that the record of ``_last_parent`` lacks.
-        Invariant: 0 between entries."""
+        """The creates (positive) or deletes (negative) that the record of ``_last_parent`` does not
+        reflect yet. Invariant: 0 between entries."""
         self.index = 0
         self.index_packed = bytes(8)
         self.wall_ms = 0
         self.wall_packed = bytes(8)
-        """``index`` and ``wall_ms`` as records hold them."""
+        """``index_packed`` and ``wall_packed`` are ``index`` and ``wall_ms`` in stored form."""
         self.log_ms = 0
         self.session = 0
         self.who: list[Any] | None = None
         self._blob = (0, 0)
         self.counted: list[tuple[int, int]] | None = None
-        """During a transaction, its changes to the sessions' numbers of ephemerals."""
+        """The current transaction's (session, change) updates to ephemeral counts, kept for a
+        rollback. None outside a transaction."""
         self.reset()
 
     def reset(self) -> None:
-        """Let go of what a batch has collected, and start counting for the next one."""
+        """Start new collections and counters for the next batch."""
         self.changes: list[Change] = []
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
         self.acl_bytes = 0
-        """Of the ACLs read since the last pause. A short command can meet a large one.
-        Copies of ``limited`` also count."""
+        """The bytes of ACLs processed since the last pause. They are counted because even a short
+        command can involve a large ACL. Copies of ``limited`` also count."""
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
-        """Creates less deletes."""
+        """The batch's creates minus its deletes."""
         self.tombstone_bytes = 0
-        """Bytes of blobs that this batch has left to history, less those it has deleted."""
+        """The batch's change to the size of the blobs that only history refers to."""
 
-    # -- operations, as coord.model.requests has their arguments and results ------------------
+    # -- operations, with the arguments and results of coord.model.requests ------------------------
 
     def set(self, path: str, data: bytes | None, version: int) -> tuple[bytes]:
-        """−101, WRITE −102, −125, −103. Hot path: nothing is called that need not be."""
+        """Replace a znode's data. This is the hot path, so lookups are inlined.
+
+        Order of errors: NoNode, NoAuth (WRITE), QuotaExceeded, BadVersion, TooLarge.
+        """
         raw = path.encode()
         parent, _, name = raw.rpartition(b"/")
         if len(name) > SHORT_NAME_BYTES_MAX:
@@ -256,7 +262,8 @@ class Tree:
             _unpack_written(record)
         )
         end: int = PATH_AT + path_length
-        if record[PATH_AT:end] != raw and not is_at(record, raw):  # They differ if it is WIDE.
+        # The quick comparison fails for a WIDE record, whose path is at another offset.
+        if record[PATH_AT:end] != raw and not is_at(record, raw):
             raise NoNodeError(path)
         acl = b""
         if acl_length:
@@ -291,7 +298,12 @@ class Tree:
     def create(
         self, path: str, data: bytes | None, acl: Any, mode: int, ttl_ms: int, pzxid: bytes = b""
     ) -> tuple[str, bytes]:
-        """−8, ACL −114, parent −101, CREATE on it −102, final path −8, −110, −108, −125, limit."""
+        """Create a znode, and return its final path and stat.
+
+        Order of errors: BadArguments (mode or TTL), TooLarge, InvalidAcl, NoNode (parent), NoAuth
+        (CREATE on the parent), BadArguments (final path), NodeExists, NoChildrenForEphemerals,
+        QuotaExceeded, Limit (ephemerals per session).
+        """
         form = _MODES.get(mode)
         if form is None:  # Gateways propose only the modes that they know.
             raise NewerFormatError(
@@ -336,7 +348,11 @@ class Tree:
         return path, self._insert(key, path, raw, stamped, flags, acl_packed, ttl_ms, data)
 
     def delete(self, path: str, version: int) -> tuple[Any, ...]:
-        """Reserved −8, parent −101, DELETE on the parent −102, −101, −103, −111."""
+        """Delete a znode.
+
+        Order of errors: BadArguments (reserved path), NoNode (parent), NoAuth (DELETE on the
+        parent), NoNode, BadVersion, NotEmpty.
+        """
         if path in _UNDELETABLE:
             raise BadArgumentsError(f"{path} cannot be deleted")
         raw = path.encode()
@@ -356,7 +372,10 @@ class Tree:
         return ()
 
     def set_acl(self, path: str, acl: Any, version: int) -> tuple[bytes]:
-        """ACL −114, −101, ADMIN −102, aversion −103."""
+        """Replace a znode's ACL.
+
+        Order of errors: InvalidAcl, NoNode, NoAuth (ADMIN), BadVersion (of the ACL).
+        """
         packed = self.packed_acl or pack_acl(acl, self.bounds)
         key, record = self.find(path)
         node = Node.of(record)
@@ -374,10 +393,10 @@ class Tree:
         self.changes.append(Change(ACL, path, self.index, stat, None, old, None, packed))
         return (stat,)
 
-    # -- building blocks, also used by conditions, session ends and the reaper ------------------
+    # -- building blocks, also used by conditions, session ends and the reaper ---------------------
 
     def find(self, path: str) -> tuple[bytes, bytes]:
-        """(key, record) of an existing node. Raises NoNodeError."""
+        """The key and record of a znode. Raises NoNodeError."""
         raw = path.encode()
         key = self.keys.key(raw)
         record = self.nodes.load(key)
@@ -388,7 +407,7 @@ class Tree:
         return key, record
 
     def data_of(self, record: bytes, node: Node) -> bytes:
-        """The node's data, wherever it lies."""
+        """The znode's data, from its record or from the table ``blobs``."""
         tail = record[node.data_at :]
         if not node.flags & BLOB:
             return tail
@@ -398,7 +417,7 @@ class Tree:
         return blob[CRC_BYTES:]
 
     def remove(self, path: str, key: bytes, record: bytes) -> None:
-        """Delete a childless node: the node, its parent's counts, its index entries."""
+        """Delete a childless znode without checks, updating its parent and the index tables."""
         node = Node.of(record)
         assert node.children == 0, f"{path} has children"
         raw = path.encode()
@@ -410,7 +429,7 @@ class Tree:
             self._release(node.owner, key)
 
     def remove_ephemerals(self, session: int, paths: list[str]) -> None:
-        """``remove`` for ephemerals of one session. Sorted paths need the fewest writes."""
+        """Delete ephemeral znodes of one session. Consecutive siblings share one parent update."""
         owner = session.to_bytes(8, "big")
         for path in paths:
             raw = path.encode()
@@ -449,7 +468,7 @@ class Tree:
             self._list(key, new)
 
     def _remove(self, path: str, raw: bytes, key: bytes, record: bytes) -> None:
-        """Every deletion ends here. The caller updates the parent and the owner."""
+        """Delete a znode and record the change. The caller updates the parent and the owner."""
         self.nodes.store(key, None)
         self.added_nodes -= 1
         changed, flags, acl_length, path_length = _unpack_removed(record)
@@ -476,18 +495,18 @@ class Tree:
             quotas.charge(self, raw, -1, -Node.of(record).data_length)
 
     def amend(self, key: bytes, record: bytes, data: bytes) -> None:
-        """Replace a node's data by what lies in the record, leaving no trace: Stat (but for the
-        length), history and watchers know nothing of it."""
+        """Replace a znode's data with an inline value. The stat changes only in its data length,
+        and there is no history row or watch event."""
         node = Node.of(record)
         self._add_blob_tombstone(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
         self.nodes.store(key, fields.head() + record[node.path_at : node.data_at] + data)
 
     def require(self, path: str, record: bytes, wanted: int) -> None:
-        """Raises NoAuthError unless the caller holds one of the ``wanted`` permissions.
+        """Raise NoAuthError unless the caller holds one of the ``wanted`` permissions.
 
-        The command names what the caller has proven; its address is that of its session.
-        It can also raise UnloadedAclError, so an operation must call it before changing anything.
+        The caller's identities are those in the command, plus the address of its session. This can
+        also raise UnloadedAclError, so an operation must call it before changing anything.
         """
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
             return  # The open ACL is stored with length 0.
@@ -507,8 +526,8 @@ class Tree:
         authorization.require_acl(path, acls.unpack(packed), wanted, who)
 
     def require_role(self, kind: int, arguments: list[Any]) -> None:
-        """Raise NoAuthError unless the caller's roles allow an operation. It precedes the
-        operation, and does nothing unless the caller has logged in as a user."""
+        """Raise NoAuthError unless the caller's roles allow an operation. Call this before the
+        operation. It does nothing unless the caller has logged in as a user."""
         if kind not in _ROLE_NEEDS or not any(each[0] == PROOF for each in self.who or ()):
             return
         path, who = arguments[0], self._caller()
@@ -526,7 +545,8 @@ class Tree:
         return self.accounts.who(tuple([(scheme, name) for scheme, name in self.who or ()]))
 
     def due_of(self, record: bytes, node: Node) -> int | None:
-        """The log_ms from which the reaper may delete the node; None: never while it is so."""
+        """The log time from which the reaper may delete the znode, or None if it is not
+        eligible."""
         if node.children:
             return None
         if node.flags & CONTAINER:
@@ -556,7 +576,7 @@ class Tree:
             self._last_parent, self._last_parent_key = parent, self.keys.key(parent)
 
     def _parent(self, parent: bytes, wanted: int, path: str) -> bytes:
-        """The record of the parent of ``path``, if the caller has the permission there."""
+        """Load the parent of ``path``, and check that the client has ``wanted`` on it."""
         self._select_parent(parent)
         if not self._added_children:  # Otherwise the previous operation has passed these checks.
             record = self.nodes.load(self._last_parent_key)
@@ -595,7 +615,7 @@ class Tree:
         ttl_ms: int,
         data: bytes,
     ) -> bytes:
-        """Returns the new node's Stat."""
+        """Store a new znode, record the change, and return the stat."""
         tail = data
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
@@ -626,7 +646,7 @@ class Tree:
     def _set_special(
         self, path: str, key: bytes, record: bytes, stamped: bytes, value: bytes | None
     ) -> tuple[bytes]:
-        """``set`` where data lies or will lie apart, is or was null, or a TTL starts again."""
+        """Complete a ``set`` if the znode has a flag, or the new value is null or needs a blob."""
         data = value or b""
         length = len(data)
         if length > self.bounds.value_bytes:
@@ -661,7 +681,7 @@ class Tree:
         return TooLargeError(f"{length} bytes for {path}; at most {most} are allowed")
 
     def _bear_blob(self, data: bytes) -> bytes:
-        """Store data apart; returns its key."""
+        """Store data in the table ``blobs``, and return its key."""
         index, ordinal = self._blob
         self._blob = (self.index, ordinal + 1 if index == self.index else 0)
         key = blob_key(*self._blob)
@@ -669,7 +689,7 @@ class Tree:
         return key
 
     def _add_blob_tombstone(self, record: bytes, node: Node) -> None:
-        """Superseded data stays readable until history has passed this entry."""
+        """Keep a replaced or deleted blob until history drops this entry, and then delete it."""
         if node.flags & BLOB:
             key = record[node.data_at :]
             size = len(key) + CRC_BYTES + node.data_length
@@ -679,7 +699,7 @@ class Tree:
             self.tombstone_bytes += size
 
     def _list(self, key: bytes, record: bytes) -> None:
-        """Enter a node into the reaper's index if it waits to be reaped."""
+        """Add a znode to the reaper's index if it is eligible for deletion."""
         node = Node.of(record)
         due = self.due_of(record, node)
         if due is not None:
@@ -693,7 +713,7 @@ class Tree:
             self.reap.store(entry, None)
 
     def _claim(self, key: bytes, raw: bytes) -> int:
-        """Make the new node an ephemeral of the current session."""
+        """Register the new znode as an ephemeral of the current session, and return the session."""
         session = self.session
         row = self.sessions.get(session)
         assert row is not None, "an ephemeral's session is open"

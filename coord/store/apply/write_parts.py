@@ -1,6 +1,6 @@
 """Collects the parts of a write that is too large for one log entry.
 
-Parts wait in the ``info`` table, so snapshots and restarts keep them. Only a session's next write
+Parts wait in the ``facts`` table, so snapshots and restarts keep them. Only a session's next write
 can have parts there. They are deleted when they are joined, when another write's first part
 arrives, or when the session ends.
 """
@@ -19,7 +19,7 @@ from coord.store.tables.schema import CRC_BYTES
 
 _KEY: Final = struct.Struct(">6sQH")
 _WRITE: Final = struct.Struct(">QQ")
-"""Generation and seq, in front of each part."""
+"""The write's generation and sequence number, stored in front of each part."""
 
 
 def keep_part(
@@ -42,9 +42,11 @@ def keep_part(
 def join_parts(
     ctx: ApplyContext, session: int, generation: int, seq: int, count: int
 ) -> Generator[None, None, list[Any] | None]:
-    """The fields of the whole write. None if it cannot be applied; its result is then reported."""
+    """Join and delete the stored parts, and return the decoded write. If the write cannot be
+    applied, report its result and return None."""
     row = ctx.sessions.get(session)
-    # The write's own acknowledgement is in its parts, and is checked when it is applied.
+    # The write's ``acked`` is inside the parts. Passing seq − 1 skips the limit on writes in
+    # flight, which is checked when the write is applied.
     refused = obstacle(row, generation, seq, seq - 1, ctx.limits.writes_in_flight)
     if refused is None and _stored_part(ctx, session, generation, seq, count - 1) is None:
         refused = SequenceGapError.code, (f"parts of write {seq} are missing",)
@@ -67,7 +69,6 @@ def join_parts(
 def _stored_part(
     ctx: ApplyContext, session: int, generation: int, seq: int, number: int
 ) -> memoryview | None:
-    """A part of a write, if it is stored."""
     record = ctx.others("facts").load(_key(session, number))
     if record is None or not record.startswith(_WRITE.pack(generation, seq), CRC_BYTES):
         return None

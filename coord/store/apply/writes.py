@@ -48,16 +48,35 @@ _unpackb: Final = msgpack.unpackb
 
 
 def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) -> int:
-    """Apply payloads start … stop − 1, all of one journal block. Returns where it stopped: at
-    ``stop``, after large ACLs, or at a payload that is no simple write. Raises CorruptionError if
-    one does not decode, and UnloadedAclError with ``ctx.index`` at the unapplied entry."""
+    """Apply the payloads at positions ``start`` to ``stop`` − 1, all of one journal block.
+
+    For each entry, the loop decodes the command, checks its sequence number and changes the tree.
+    It then records the outcome three times: in the session's row for retries, in the journal for
+    history and restarts, and in the batch's results for the reply. This is the work of
+    ``apply_write`` and ``ApplyContext.finish``, inlined for speed, and both paths must store the
+    same bytes.
+
+    The session check makes writes take effect exactly once and in order (Raft §8, dissertation
+    §6.3). Commands are resent after a leader change or a reconnect, so the log can hold a write
+    twice, or hold it without its predecessor. A write is therefore executed only if it carries the
+    session's current generation and the sequence number after ``last_seq``. Its result, even an
+    error, is stored until the client acknowledges it, so that a duplicate gets the original reply.
+    ``in_flight_max`` bounds the number of stored results. A command that fails the quick check here
+    goes to ``apply_write``, which makes the final decision.
+
+    Returns the position of the first unapplied payload. The loop stops early at a command that is
+    not a single write or needs several steps, and after it has processed STEP_ACL_BYTES of ACLs.
+    Raises CorruptionError if a payload does not decode, and UnloadedAclError with ``ctx.index`` at
+    the unapplied entry.
+    """
     tree, sessions, operations = ctx.tree, ctx.sessions, ctx.operations
     batch_rows, committed_rows = sessions.live, sessions.rows
     answers, journal_rows = ctx.batch.results, ctx.journal.rows
     payloads, first = entries.payloads, entries.first
     in_flight_max = ctx.limits.writes_in_flight
     has_accounts = tree.accounts.version > 0
-    acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)  # A retry must apply its first write.
+    # ``dispatch`` relies on the first write being applied even if the ACL budget is used up.
+    acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)
     stamp = applied_stamp = b""
     changes: list[bytes] = []
     tree.row = changes
@@ -65,7 +84,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         payload = payloads[at]
         try:
             if payload[:_STAMP_BYTES] != stamp:
-                # Tested once per stamp, not per write: missing one only decodes it twice.
+                # Long transactions and account edits are decoded in steps elsewhere. Checking only
+                # when the stamp changes is cheaper, and a missed one is merely decoded twice.
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
                 stamp = payload[:_STAMP_BYTES]
@@ -81,6 +101,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         ctx.index = tree.index = index = first + at
         tree.index_packed = revision = index.to_bytes(8, "big")
         tree.session, tree.who = session, who
+        # The exactly-once check. A write without an open session fails it on the generation.
         row = batch_rows.get(session) or committed_rows.get(session) or NOBODY
         info, row_generation, last_seq, last_acked, results, ephemerals, _ = row
         if generation != row_generation or seq != last_seq + 1 or seq - last_acked > in_flight_max:
@@ -95,6 +116,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
                 body: tuple[Any, ...] = tree.set(fields[PATH], fields[DATA], fields[VERSION])
             else:
                 body = operations[kind](*fields[ARGUMENTS:])
+                # A create or delete may have changed the count since the row was read.
                 ephemerals = (sessions.get(session) or NOBODY).ephemerals
             change = changes.pop()
             if len(change) > CHANGE_INLINE_BYTES_MAX:
@@ -103,6 +125,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
             code, detail = error.code, tree.bounds.message_of(error)
             body = (detail,)
             change = b""
+        # Drop the results that the client has acknowledged, as ``SessionRow.finish`` does.
         if acked > last_acked:
             acked = acked if acked < last_seq else last_seq  # Faster than min().
             results = results[acked - last_acked :]
@@ -124,7 +147,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
 
 def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
-    """Whether a command is no simple write, or a create that must first count a subtree."""
+    """Whether a command is not a single write, or is a create that must first count a subtree."""
     if fields[KIND] == requests.CREATE:
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations
@@ -133,7 +156,12 @@ def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
 def apply_write(
     ctx: ApplyContext, fields: list[Any], operation: Callable[..., tuple[Any, ...]]
 ) -> None:
-    """The general path: for a write that is refused, repeated, not sequenced or sent in parts."""
+    """Apply one write without the shortcuts of ``apply_writes``.
+
+    This path handles writes that have no session, were sent in parts, or failed the loop's quick
+    session check. If ``obstacle`` rejects the write, only a reply is produced: the tree, the
+    session and the journal stay unchanged.
+    """
     kind, session, generation, seq, acked, _who, *arguments = fields
     ctx.tree.row = []
     refused = None
@@ -154,8 +182,8 @@ def apply_write(
 
 
 def _enter_stamp(ctx: ApplyContext, stamp: bytes) -> bytes:
-    """Entries from here on carry this stamp; returns the one that applies: log_ms never
-    decreases."""
+    """Set the clocks from an entry's stamp, and return the stamp to store in the journal. The two
+    differ if the entry's log_ms is lower than the current one, because log time never decreases."""
     wall_ms, log_ms = STAMP.unpack(stamp)
     ctx.wall_ms = ctx.tree.wall_ms = wall_ms
     ctx.tree.wall_packed = stamp[:8]
