@@ -16,8 +16,11 @@ FACTOR: Final = 0x9E3779B97F4A7C15
 
 
 def mix64(crc: int) -> int:
-    """Spread 32 bits over 64, modulo 2⁶⁴. Not linear: two changed checksums cannot cancel as they
-    would in a sum of checksums. Two operations, because apply does it twice for each write."""
+    """Spread a 32-bit checksum over 64 bits. The caller reduces the result modulo 2⁶⁴.
+
+    The function is not linear, so opposite changes to two checksums do not cancel as they would in
+    a plain sum. It has only two operations, because every write needs it twice.
+    """
     return (crc + FACTOR) * crc
 
 
@@ -35,10 +38,10 @@ class Totals:
 
 
 def digest_of(env: Environment, txn: ReadTxn) -> tuple[int, int]:
-    """(digest, replicated bytes) recomputed from the records themselves.
+    """Recompute (digest, replicated bytes) from the records themselves.
 
-    Every record is looked up as well: where pages have changed places, a walk along them finds all
-    records, and a lookup does not.
+    Every record is also looked up by key. If pages of the file have been swapped, a scan can still
+    return all records while a lookup misses some.
 
     Raises CorruptionError for the first record whose checksum is wrong or that a lookup misses.
     """

@@ -24,39 +24,39 @@ from coord.store.tables.journal_rows import (
 from coord.store.tables.schema import CRC_BYTES, U64, seal
 
 SPILL_BYTES: Final = 1 << 20
-"""From feature level 2, more changes than this of one entry are stored in several records. This
-decides the stored records, so it must not change."""
+"""From feature level 2, an entry's changes are split into several records above this size. The
+value affects the stored records, so it must not change."""
 _SPILLS_MAX: Final = 250
-"""A row counts them in one byte."""
+"""The most records for one entry's changes. The row stores their number in one byte."""
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
-"""Of a block's record, besides its rows: key and checksum."""
+"""The size of a block's key and checksum."""
 _crc_of: Final = Struct(">I").unpack_from
 _new: Final = tuple.__new__
 
 
 class JournalTail(NamedTuple):
-    """The block that the next entry's row goes to. Without parts there is no record of it."""
+    """The incomplete block that receives the next row. It has no record while it has no parts."""
 
     block: int
     parts: tuple[bytes, ...]
-    """What batches have appended."""
+    """The block's body, in the pieces in which it was appended."""
     crc: int
 
     @classmethod
     def start(cls, block: int, body: bytes = b"") -> JournalTail:
-        """A block with its checksum."""
+        """A tail for ``block`` that already holds the rows in ``body``."""
         parts = (body,) if body else ()
         return cls(block, parts, crc32(body, crc32(block_key(block))))
 
     def record(self) -> tuple[bytes, bytes] | None:
-        """Key and record, if there is one."""
+        """The block's key and sealed record, or None if it has no rows."""
         if not self.parts:
             return None
         return block_key(self.block), b"".join((self.crc.to_bytes(CRC_BYTES, "big"), *self.parts))
 
 
 class JournalWriter:
-    """The journal inside the write transaction. ``rows``: appended and not written yet."""
+    """Writes the journal within a transaction. Callers append to ``rows``, then call ``write``."""
 
     __slots__ = ("_db", "_tail", "_totals", "_txn", "rows")
 
@@ -69,12 +69,13 @@ class JournalWriter:
 
     @property
     def tail(self) -> JournalTail:
-        """What the next batch goes on with, after ``write``."""
+        """The incomplete block. Call ``write`` first."""
         assert not self.rows, "the rows have been written"
         return self._tail
 
     def spill(self, index: int, changes: list[bytes]) -> tuple[int, bytes]:
-        """(whether they lie apart, what the row holds) of an entry's changes."""
+        """Store an entry's changes in a separate record if they are many or large. Returns the
+        number of separate records (0 or 1) and the bytes to include in the row."""
         is_few = len(changes) <= CHANGES_INLINE_MAX
         if is_few and max(map(len, changes), default=0) <= CHANGE_INLINE_BYTES_MAX:
             return 0, b"".join(changes)
@@ -101,7 +102,7 @@ class JournalWriter:
         self._account(len(key) + len(record), _crc_of(record)[0], 1)
 
     def write(self) -> None:
-        """Append the rows to the block that they belong to."""
+        """Move the pending rows to the incomplete block, and update the digest and size."""
         rows = self.rows
         if not rows:
             return
@@ -118,7 +119,7 @@ class JournalWriter:
         self._tail = _new(JournalTail, (block, (*parts, added), new_crc))
 
     def end_block(self, index: int) -> None:
-        """``index`` was the last entry of its block: put it into the transaction."""
+        """Store the block that entry ``index`` completes, and start the next one."""
         assert block_of(index) == self._tail.block, "blocks end where they should"
         self.write()
         found = self._tail.record()
@@ -132,6 +133,6 @@ class JournalWriter:
         self._account(len(key) + len(record), _crc_of(record)[0], -1)
 
     def _account(self, size: int, crc: int, sign: int) -> None:
-        """A record came (+1) or went (−1)."""
+        """Add a record to the digest and size (``sign`` is 1), or subtract it (−1)."""
         self._totals.digest += sign * mix64(crc)
         self._totals.size += sign * size

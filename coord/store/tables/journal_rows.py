@@ -43,15 +43,15 @@ from coord.store.tables.znode_record import STAT_AT, STAT_END, path_of, raw_path
 
 ROW: Final = struct.Struct(">IQ16sHiQQQBBI")
 ROW_HEAD: Final = struct.Struct(">I8s16sHiQQQBBI")
-"""``ROW`` for whoever has the index packed."""
+"""``ROW`` with the index as 8 packed bytes."""
 CHANGE: Final = struct.Struct(">BQII")
 CHANGE_HEAD: Final = struct.Struct(">B8sII")
-"""``CHANGE`` with the previous revision as it was read."""
+"""``CHANGE`` with the previous revision as 8 packed bytes."""
 CHANGES_INLINE_MAX: Final = 8
 CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
-"""Also stored separately: a larger change, which feature level 1 cannot produce."""
+"""A larger change is stored in a separate record. Feature level 1 cannot produce one."""
 ADDRESS_CHARS_MAX: Final = 63
-"""Its UTF-8 form fits the byte that holds the length."""
+"""The longest address whose UTF-8 length always fits the row's one-byte field."""
 
 _PATTERN_BYTES_MAX: Final = 1_024
 _SPILL_KEY: Final = struct.Struct(">QQ")
@@ -60,7 +60,7 @@ assert 1 << _SHIFT == JOURNAL_BLOCK_ENTRIES
 
 
 class ChangeRow(NamedTuple):
-    """One node changed by one entry: its record before and after, with room for a checksum."""
+    """One change to a znode. ``old`` and ``new`` are its records, with a placeholder checksum."""
 
     kind: int
     previous: int
@@ -69,7 +69,6 @@ class ChangeRow(NamedTuple):
 
     @property
     def path(self) -> str:
-        """The node's path."""
         return path_of(self.new or self.old or b"")
 
 
@@ -77,7 +76,8 @@ _pack: Final = msgpack.Packer(autoreset=True).pack
 
 
 class Row(NamedTuple):
-    """What one entry did."""
+    """A decoded journal row. ``tail`` holds the packed changes, unless they are stored
+    separately."""
 
     revision: int
     wall_ms: int
@@ -94,12 +94,12 @@ class Row(NamedTuple):
 
     @property
     def who(self) -> Any:
-        """Identities of the caller, None: world:anyone alone."""
+        """The caller's identities, or None if it has only world:anyone."""
         return msgpack.unpackb(self.extra, use_list=False)[0] if self.extra else None
 
     @property
     def detail(self) -> Any:
-        """See the module."""
+        """The error or other detail of the outcome, as described in the module's docstring."""
         return msgpack.unpackb(self.extra, use_list=False)[1] if self.extra else None
 
 
@@ -114,18 +114,16 @@ def block_end(block: int) -> int:
 
 
 def block_key(block: int) -> bytes:
-    """Key of a block."""
     return U64.pack(block)
 
 
 def spill_key(index: int, number: int = 0) -> bytes:
-    """Key of a record with changes of an entry that has many."""
+    """The key of a record that holds an entry's changes outside its row."""
     key = _SPILL_KEY.pack((index - 1) >> _SHIFT, index)
     return key + bytes([number]) if number else key
 
 
 def pack_extra(who: Any, detail: Any) -> bytes:
-    """The extra part of a row."""
     if who is None and detail is None:
         return b""
     packed: bytes = _pack((who, detail))
@@ -133,7 +131,7 @@ def pack_extra(who: Any, detail: Any) -> bytes:
 
 
 def pack_change(kind: int, previous: int, old: bytes, new: bytes) -> bytes:
-    """A change; ``old`` and ``new`` are records with their checksum's room, or empty."""
+    """Encode a change. ``old`` and ``new`` are whole records, or empty if there is none."""
     before, after = old[CRC_BYTES:], new[CRC_BYTES:]
     return CHANGE.pack(kind, previous, len(before), len(after)) + before + after
 
@@ -175,7 +173,7 @@ def _row(body: bytes, start: int) -> tuple[Row, int]:
 
 
 def changes_of(row: Row, read: Callable[[bytes], bytes]) -> list[ChangeRow]:
-    """The row's changes; ``read`` gets the body of a journal record that must be there."""
+    """The row's changes. ``read`` returns the body of a journal record, or raises if missing."""
     if not row.spilled:
         return unpack_changes(row.tail)
     records = (read(spill_key(row.revision, number)) for number in range(row.spilled))
@@ -183,7 +181,7 @@ def changes_of(row: Row, read: Callable[[bytes], bytes]) -> list[ChangeRow]:
 
 
 def unpack_changes(packed: bytes) -> list[ChangeRow]:
-    """Consecutive changes."""
+    """Decode a concatenation of packed changes."""
     found: list[ChangeRow] = []
     at = 0
     while at < len(packed):
@@ -198,7 +196,7 @@ def unpack_changes(packed: bytes) -> list[ChangeRow]:
 
 
 def count_changes(packed: bytes, most: int) -> int:
-    """The number of consecutive changes, up to ``most``. None of them is decoded."""
+    """Count the changes in ``packed``, up to ``most``, without decoding them."""
     at = count = 0
     while at < len(packed) and count < most:
         _, _, before, after = CHANGE.unpack_from(packed, at)
@@ -218,7 +216,7 @@ def search_pattern(path: bytes) -> bytes:
 
 
 def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
-    """Those of consecutive changes that are to ``path``. Only those that match its
+    """The changes in ``packed`` that affect ``path``. Only changes that contain its
     ``search_pattern`` are decoded."""
     pattern = search_pattern(path)
     at, hit = 0, packed.find(pattern)
@@ -234,7 +232,7 @@ def changes_to(packed: bytes, path: bytes) -> Iterator[ChangeRow]:
 
 
 def body_of(row: Row, changes: list[ChangeRow]) -> tuple[Any, ...]:
-    """The reply that the entry's command got, put together from its row."""
+    """Reconstruct the reply to a command from its row and changes."""
     detail = row.detail
     if row.code:
         return detail if isinstance(detail, tuple) else (detail,)

@@ -16,15 +16,16 @@ from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
 Undo = defaultdict[BehindTable, Layer]
-"""By table and key: what ``fresh`` had before the first write."""
+"""The value that ``fresh`` held before the first write, by table and key."""
 _UNWRITTEN: Final = b""
-"""In ``Undo``: the key was not in ``fresh``. No record is empty."""
+"""Marks a key in ``Undo`` that was not in ``fresh``. No real record is empty."""
 
 
 class Records:
-    """Reads and writes of one table inside one write transaction.
+    """Reads and writes one table within the write transaction.
 
-    ``undo``: where to note what each store replaced, for a transaction that may fail.
+    While ``undo`` is set, ``store`` saves the replaced values there, so that a failed multi can be
+    rolled back.
     """
 
     __slots__ = ("_env", "_fresh", "_table", "undo")
@@ -52,7 +53,7 @@ class Records:
         return record
 
     def store(self, key: bytes, record: bytes | None) -> None:
-        """Replace (None: delete) a record."""
+        """Write a record, or delete it if ``record`` is None."""
         fresh = self._fresh
         if self.undo is not None:
             self.undo[self._table].setdefault(key, fresh.get(key, _UNWRITTEN))
@@ -60,7 +61,7 @@ class Records:
 
 
 def roll_back(undo: Undo) -> None:
-    """Give every record named in ``undo`` the value it had."""
+    """Restore every record in ``undo`` to its saved value."""
     for table, replaced in undo.items():
         for key, record in replaced.items():
             if record != _UNWRITTEN:

@@ -23,14 +23,14 @@ from coord.model.paths import REMEMBERED_MAX
 from coord.store.engine.kv import Environment, Table
 
 FORMAT_VERSION: Final = 1
-"""Layout of the tree environment."""
+"""The version of the tree environment's layout."""
 NEWEST_FORMAT: Final = 3
 """The format in the state record follows the feature level. The layout is the same, but an older
 release checks only this number when it opens a tree. This version refuses a newer one."""
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)
-"""Stands in front of a record that has been changed and not been committed yet."""
+"""The placeholder for the checksum of a changed record. The commit fills in the real one."""
 
 U64: Final = struct.Struct(">Q")
 _CRC: Final = struct.Struct(">I")
@@ -38,7 +38,8 @@ _BLOB: Final = struct.Struct(">QH")
 
 HASH_BYTES: Final = 16
 _LONG_NAME_KEPT: Final = 470
-"""With its hash this is longer than any short name, and still fits the key of a grave."""
+"""The bytes of a long name that its key keeps. With the hash appended, the result is longer than
+any short name, so the two cannot collide, and still fits in a tombstone's key."""
 TOMBSTONE_NODE: Final = b"n"
 TOMBSTONE_BLOB: Final = b"b"
 
@@ -78,12 +79,12 @@ DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 
 def open_tables(env: Environment) -> Tables:
-    """Open every table, making the missing ones."""
+    """Open every table, creating the missing ones."""
     return Tables(*(env.table(name) for name in Tables._fields))
 
 
 def seal(key: bytes, body: bytes) -> bytes:
-    """The record of ``body`` under ``key``: its CRC and itself."""
+    """Make a record by putting the CRC of ``key`` and ``body`` in front of ``body``."""
     return _CRC.pack(crc32(body, crc32(key))) + body
 
 
@@ -115,17 +116,16 @@ def verify(table: str, key: bytes, record: bytes) -> int:
 
 
 def missing(table: str, key: bytes, what: str) -> CorruptionError:
-    """The error of a record that another one names, and that is not there."""
+    """The error for a missing record that another record refers to."""
     return CorruptionError(
         f"tree environment, table {table!r}, key {key.hex()}: missing, though it is {what}"
     )
 
 
 class PathKeys:
-    """Keys of nodes. Remembers the hashes of parents: most requests share few of them.
+    """Computes znode keys. It caches the hashes of parent paths, since most requests share a few.
 
-    Invariant: the cache never holds more than 65,536 parents, none of them long; it is
-    emptied when full.
+    Invariant: the cache holds at most 65,536 parents, none of them long. It is emptied when full.
     """
 
     __slots__ = ("cache",)
@@ -134,7 +134,7 @@ class PathKeys:
         self.cache: dict[bytes, bytes] = {}
 
     def prefix(self, parent: bytes) -> bytes:
-        """What the keys of all children of ``parent`` (no trailing slash) start with."""
+        """The common key prefix of the children of ``parent``, which has no trailing slash."""
         found = self.cache.get(parent)
         if found is None:
             found = parent_hash(parent)
@@ -145,7 +145,7 @@ class PathKeys:
         return found
 
     def key(self, path: bytes) -> bytes:
-        """Key of the node at an absolute path."""
+        """The key of the znode at an absolute path."""
         slash = path.rfind(b"/")
         parent, name = path[:slash], path[slash + 1 :]
         prefix = self.cache.get(parent) or self.prefix(parent)
@@ -153,8 +153,8 @@ class PathKeys:
 
 
 def name_key(name: bytes) -> bytes:
-    """What follows the parent's hash in a key. Children are listed in this order, which is that of
-    their names unless a long name shares its first 470 bytes with another."""
+    """The part of a key after the parent's hash. Children are listed in this order, which is that
+    of their names unless a long name shares its first 470 bytes with another."""
     if len(name) <= SHORT_NAME_BYTES_MAX:
         return name
     return name[:_LONG_NAME_KEPT] + _hash(name)
@@ -166,7 +166,7 @@ def listing_order(name: str) -> bytes:
 
 
 def parent_hash(parent: bytes) -> bytes:
-    """128 bits of a parent's path; a record holds its whole path and is compared with it."""
+    """A 128-bit hash of a parent's path. Lookups detect collisions by the path in the record."""
     return _hash(parent)
 
 
@@ -183,13 +183,13 @@ _long_hash: Final = lru_cache(4)(_blake2b)
 
 
 def children_range(prefix: bytes, after: bytes = b"") -> tuple[bytes, bytes | None]:
-    """Half-open range of the keys of the children sorted behind ``after``."""
+    """The half-open range of the keys of the children that sort after the name ``after``."""
     start = prefix + name_key(after) + b"\x00" if after else prefix + _FIRST_NAME
     return start, successor(prefix)
 
 
 def successor(prefix: bytes) -> bytes | None:
-    """The first key behind all keys that start with ``prefix``; None: there is none."""
+    """The lowest key of this length above all keys that start with ``prefix``, or None."""
     number = int.from_bytes(prefix, "big") + 1
     if number >> (8 * len(prefix)):
         return None
@@ -197,5 +197,5 @@ def successor(prefix: bytes) -> bytes | None:
 
 
 def blob_key(revision: int, ordinal: int) -> bytes:
-    """Key of node data that lies apart: who wrote it, and the how-manyth of that entry."""
+    """The key of a blob: the revision that wrote it, and its number among that entry's blobs."""
     return _BLOB.pack(revision, ordinal)

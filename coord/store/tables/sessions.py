@@ -18,15 +18,15 @@ import msgpack
 from coord.store.tables.schema import CRC_BYTES, NO_CRC, U64
 
 Result = tuple[int, int, tuple[Any, ...]]
-"""(code, revision, body) of a write that was applied."""
+"""The (code, revision, body) of an applied write."""
 
 ATTACHES_KEPT: Final = 8
 
 
 class SessionDetails(NamedTuple):
-    """What is looked at when a session is attached or explained.
+    """The fields that are needed only to attach a session or to describe it.
 
-    ``attaches``: the last eight as (revision, wall_ms, address), newest last.
+    ``attaches`` holds the last eight attaches as (revision, wall_ms, address), newest last.
     """
 
     secret_hash: bytes
@@ -37,10 +37,10 @@ class SessionDetails(NamedTuple):
 
 
 class SessionInfo(NamedTuple):
-    """What changes only when a session is attached.
+    """The fields of a session that change only when it is attached.
 
-    ``packed``: its details in msgpack. Every node holds every session: unpacked they take three
-    times the memory, and nobody looks at them while the session lives.
+    ``packed`` is its ``SessionDetails`` in msgpack. Every server holds every session in memory, and
+    the details are rarely read and take three times the space when unpacked.
     """
 
     id: int
@@ -50,16 +50,14 @@ class SessionInfo(NamedTuple):
 
     @classmethod
     def of(cls, session: int, timeout_ms: int, address: str, details: SessionDetails) -> Self:
-        """Facts of a session whose client connected from ``address`` last."""
         return cls(session, timeout_ms, address, msgpack.packb(details))
 
     @property
     def details(self) -> SessionDetails:
-        """The rest of them."""
         return SessionDetails(*msgpack.unpackb(self.packed, use_list=False))
 
     def attached(self, nonce: bytes, timeout_ms: int, attach: tuple[int, int, str]) -> SessionInfo:
-        """The facts after another attach."""
+        """A copy that records another attach, given as (revision, wall_ms, address)."""
         old = self.details
         attaches = (*old.attaches, attach)[-ATTACHES_KEPT:]
         details = old._replace(nonce=nonce, attaches=attaches)
@@ -68,11 +66,15 @@ class SessionInfo(NamedTuple):
 
 
 class SessionRow(NamedTuple):
-    """One open session. A write makes a new row: what is not committed is never seen.
+    """One open session. Rows are immutable, so readers never see an uncommitted change.
 
-    Invariant: ``results`` holds those of the writes acked + 1 … last_seq, in order.
-    Invariant: ``ephemerals`` equals the number of the session's records in the table of that
-    name; it is counted, not stored.
+    ``last_seq`` is the sequence number of the last applied write. The client has acknowledged the
+    results up to ``acked``.
+
+    Invariant: ``results`` holds the results of the writes acked + 1 … last_seq, in order.
+
+    Invariant: ``ephemerals`` equals the number of the session's records in the table of that name.
+    It is counted at startup and not stored.
     """
 
     info: SessionInfo
@@ -85,12 +87,12 @@ class SessionRow(NamedTuple):
 
     @property
     def id(self) -> int:
-        """Index of the entry that opened it."""
+        """The session id, which is the index of the entry that opened the session."""
         return self.info.id
 
     @property
     def timeout_ms(self) -> int:
-        """Silence after which the leader may end it."""
+        """The time without heartbeats after which the leader may expire the session."""
         return self.info.timeout_ms
 
     @property
@@ -100,33 +102,32 @@ class SessionRow(NamedTuple):
 
     @property
     def address(self) -> str:
-        """Where its client connected from last."""
+        """The address from which the client last connected."""
         return self.info.address
 
     @property
     def client(self) -> str:
-        """What the client calls itself."""
+        """The name that the client gave when it opened the session."""
         return self.info.details.client
 
     @property
     def opened_revision(self) -> int:
-        """Same number as ``id``."""
         return self.info.id
 
     @property
     def result_bytes(self) -> int:
-        """What its results take when packed."""
+        """The size of the stored results in msgpack."""
         return len(msgpack.packb(self.results))
 
     def result_of(self, seq: int) -> Result | None:
-        """The kept result of an applied write."""
+        """The result of write ``seq``, or None if it is unapplied or already acknowledged."""
         if not self.acked < seq <= self.last_seq:
             return None
         return self.results[seq - self.acked - 1]
 
     def finish(self, seq: int, acked: int, result: Result) -> SessionRow:
-        """The row once write ``seq`` has been applied with ``result``; results that the client
-        says it has are forgotten."""
+        """Return the row after write ``seq``, with ``result`` added and the results up to ``acked``
+        dropped."""
         info, generation, last_seq, last_acked, results, ephemerals, _ = self
         assert seq == last_seq + 1, "a session's writes are applied in order"
         if acked > last_acked:
@@ -139,7 +140,7 @@ class SessionRow(NamedTuple):
         return _new(SessionRow, (info, generation, seq, acked, results, ephemerals, revision))
 
     def encode(self) -> bytes:
-        """The record in table ``sessions``, with room for its checksum."""
+        """The record for the table ``sessions``, with a placeholder checksum."""
         state = (self.generation, self.last_seq, self.acked, self.results, self.changed_index)
         packed: bytes = msgpack.packb((self.info, *state))
         return NO_CRC + packed
@@ -154,7 +155,7 @@ class SessionRow(NamedTuple):
 
 
 NOBODY: Final = SessionRow(SessionInfo(0, 0, "", b""), -1, 0, 0, (), 0, 0)
-"""Stands for a session that is not open. No command names generation −1."""
+"""The placeholder for a session that is not open. Its generation, −1, matches no command."""
 
 _new: Final = tuple.__new__
 
@@ -167,10 +168,9 @@ class SessionTable:
     def __init__(self) -> None:
         self.rows: dict[int, SessionRow] = {}
         self.dirty: dict[int, None] = {}
-        """Sessions whose row has changed since it was written; insertion-ordered."""
+        """The sessions whose rows have changed since the last checkpoint, as an ordered set."""
 
     def get(self, session: int) -> SessionRow | None:
-        """An open session."""
         return self.rows.get(session)
 
     def ids(self) -> list[int]:
@@ -184,12 +184,12 @@ class SessionTable:
         return iter(self.rows.values())
 
     def results_of(self, session: int, seq: int) -> Result | None:
-        """(code, revision, body) of an open session's write, while it is kept."""
+        """The stored result of an open session's write, if there is one."""
         row = self.rows.get(session)
         return None if row is None else row.result_of(seq)
 
     def publish(self, batch: SessionBatch) -> None:
-        """Take over what a committed batch changed. That leaves ``batch`` ready for the next."""
+        """Merge a committed batch's changes into the table, and reset ``batch`` for reuse."""
         rows = self.rows
         checkpoint_index = batch.checkpoint_index
         if checkpoint_index:
@@ -208,10 +208,11 @@ class SessionTable:
 
 
 class SessionBatch:
-    """The session table as one batch of commands sees and changes it; nothing until published.
+    """A batch's view of the session table. Its changes are private until they are published.
 
-    ``rows``: the committed ones. ``live``: those this batch has made; NOBODY where it has ended a
-    session. ``checkpoint_index``: index of the last fold in this batch, 0 without.
+    ``rows`` holds the committed rows. ``live`` holds the rows that this batch has changed, with
+    NOBODY for each session that it has ended. ``checkpoint_index`` is the index of the batch's last
+    checkpoint, or 0 if it has had none.
     """
 
     __slots__ = ("_table", "checkpoint_index", "count", "live", "rows")
@@ -224,23 +225,20 @@ class SessionBatch:
         self.count = len(table)
 
     def get(self, session: int) -> SessionRow | None:
-        """An open session at this point of the batch."""
+        """The session's row at this point of the batch, or None if it is not open."""
         row = self.live.get(session)
         if row is None:
             return self.rows.get(session)
         return None if row is NOBODY else row
 
     def put(self, row: SessionRow) -> None:
-        """Replace a session's row."""
         self.live[row.info.id] = row
 
     def open(self, row: SessionRow) -> None:
-        """A session was opened."""
         self.put(row)
         self.count += 1
 
     def end(self, session: int) -> None:
-        """A session was ended."""
         self.live[session] = NOBODY
         self.count -= 1
 
@@ -260,7 +258,7 @@ class SessionBatch:
         return sorted(session for session, row in rows.items() if row is not NOBODY)
 
     def checkpoint(self, index: int) -> list[SessionRow]:
-        """Rows changed since the last fold, which now is at ``index``."""
+        """Record a checkpoint at ``index``, and return the rows changed since the previous one."""
         dirty = {} if self.checkpoint_index else self._table.dirty
         rows = [self.get(session) for session in {**dirty, **self.live}]
         previous = self.checkpoint_index

@@ -15,12 +15,13 @@ _FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, typ
 
 
 class State(NamedTuple):
-    """The state after entry ``applied``; in table ``meta``, not part of the digest.
+    """The state after entry ``applied``. It is stored in ``meta``, outside the digest.
 
-    ``size``: key and record bytes of everything the digest covers. ``history_size``: those of the
-    journal, and of large data that only history still names. ``first_block``: blocks below it have
-    been trimmed. ``oldest_ms``: log_ms of the oldest row, None if it is not known. ``ended_due``:
-    log_ms at which the next ended session is forgotten.
+    ``size`` counts the key and record bytes that the digest covers. ``history_size`` is the share
+    of the journal and of the blobs that only history refers to. ``first_block`` is the oldest
+    journal block that has not been dropped. ``oldest_ms`` is the log time of the oldest journal
+    row, or None if unknown. ``ended_due`` is the log time at which the next record of an ended
+    session may be deleted, or None if there is no such record.
     """
 
     format: int
@@ -41,7 +42,7 @@ class State(NamedTuple):
 
 
 def load_state(txn: ReadTxn, tables: Tables) -> State | None:
-    """The committed state; None in an environment nobody has initialised.
+    """The committed state, or None if the environment has not been initialised.
 
     Raises CorruptionError, NewerFormatError.
     """

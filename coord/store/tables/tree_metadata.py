@@ -40,7 +40,7 @@ class TreeMetadata:
     digest: int
 
     def to_list(self) -> list[Any]:
-        """As msgpack can hold it."""
+        """The fields as a list that msgpack can encode."""
         return [
             self.layout,
             self.cluster_id,
@@ -61,7 +61,7 @@ class TreeMetadata:
 
 
 def read_metadata(env: Environment, txn: ReadTxn) -> TreeMetadata:
-    """The facts of the state that ``txn`` sees. The tables must have been opened before it began.
+    """Read the metadata that ``txn`` sees. The tables must have been opened before it began.
 
     Raises CorruptionError, NewerFormatError.
     """
@@ -94,9 +94,11 @@ def read_metadata(env: Environment, txn: ReadTxn) -> TreeMetadata:
 
 
 def check_records(env: Environment) -> None:
-    """Raise CorruptionError unless every record's checksum is right and all of them together have
-    the digest and the size that the state records: a page that is an older version of itself
-    holds sound records. A tree without a state has only just been made."""
+    """Raise CorruptionError unless all checksums, the digest and the total size are correct.
+
+    Checksums alone would miss a page that has reverted to an older version, because its records are
+    valid. A tree without a state record is new, and must be empty.
+    """
     tables = open_tables(env)
     try:
         with env.read() as txn:
@@ -116,8 +118,8 @@ def check_records(env: Environment) -> None:
 
 
 def check_metadata(env: Environment, expected: TreeMetadata) -> None:
-    """Raise CorruptionError unless the environment is the state ``expected`` describes: its own
-    facts, and the digest recomputed from every record."""
+    """Raise CorruptionError unless the stored metadata and the digest recomputed from every record
+    match ``expected``."""
     open_tables(env)
     with env.read() as txn:
         found = read_metadata(env, txn)

@@ -51,10 +51,10 @@ EARLY_FLUSH_BYTES: Final = 2 * MIB
 """A flush is due at this size plus a page per change. Large values share no pages, so gathering
 them would only lengthen the commit."""
 THREAD_BYTES: Final = 12 * MIB
-"""A fold that writes more is written by a thread if the engine can."""
+"""A flush that writes at least this much runs on a thread, if the engine supports that."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
-"""The same for a fold of large values. It spends its time in the kernel, which can take 15 ms per
-MiB to find new pages, and hardly needs the interpreter's lock."""
+"""The lower threshold for a flush of large values. Such a flush spends its time in the kernel,
+which can take 15 ms per MiB to find new pages, and hardly needs the interpreter's lock."""
 WAITING_CHANGES_MAX: Final = 1_536
 """A flush stops waiting for writeback after so many new changes. It must end before the buffer is
 full, or apply would stop."""
@@ -76,7 +76,7 @@ _pack_crc: Final = _CRC.pack
 
 
 class Part:
-    """Some changes of a commit to one table, with their checksums."""
+    """A portion of one commit's changes to one table, with their checksums computed."""
 
     __slots__ = ("added", "created", "deleted", "digest", "large", "records", "removed", "table")
 
@@ -113,7 +113,7 @@ class BehindTable:
         self.is_lazy = name not in SEALED_BY_WRITER
         self.fresh: Layer = {}
         self.written = SortedLayer(self.fresh)
-        """The same, for scans."""
+        """A sorted view of ``fresh``, for scans."""
         self.found: dict[bytes, tuple[int, int]] = {}
         """Checksum and length of what the open transaction has read from the engine, so that its
         commit need not look again. Both are 0 for a key without a record."""
@@ -121,13 +121,14 @@ class BehindTable:
         self.flushing = Overlay()
         """Invariant: it is replaced but never changed, so threads and views can share it."""
         self.merged: Overlay | None = None
-        """From ``merge_ahead``: the next ``committed``."""
+        """The value of ``committed`` after the next commit, if ``merge_ahead`` has prepared it."""
         self.large: dict[bytes, tuple[int, int]] = {}
         """Checksum and length of the large records that this process has written. Replacing or
         deleting one needs them, and the engine would read all of it from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
-        """Gives a committed record that its owner puts together only when somebody reads the table
-        or folds it, or None if there is nothing new."""
+        """A callback for a committed record that is assembled only when the table is read or
+        flushed: the incomplete journal block. It returns (key, record), or None if nothing
+        changed."""
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether only the engine holds the record."""
@@ -142,7 +143,8 @@ class BehindTable:
         self.written.forget()
 
     def seal(self, keys: list[bytes], engine_get: Any) -> tuple[Part, int]:
-        """Seal these records of ``fresh``, up to STEP_BYTES. Also returns how many are done."""
+        """Checksum these records of ``fresh`` and compute their effect on the digest. Stops after
+        STEP_BYTES, and returns the part and the number of keys processed."""
         part, fresh, large, found = Part(self), self.fresh, self.large, self.found
         committed, flushing, records = self.committed.records, self.flushing.records, part.records
         done = added = removed = sums = squares = 0
@@ -206,13 +208,14 @@ class _Flush(NamedTuple):
     size: int
     """Bytes of the keys and records."""
     written: int
-    """About the bytes that the engine will write."""
+    """An estimate of the bytes that the engine will write."""
     is_dense: bool
-    """It consists mostly of large values."""
+    """Whether the flush consists mostly of large values."""
 
 
 class WriteBehind:
-    """An ``Environment`` in front of another, which only this object writes."""
+    """An ``Environment`` that buffers commits for an engine. It must be the engine's only
+    writer."""
 
     def __init__(self, engine: Environment) -> None:
         self.name = engine.name
@@ -222,21 +225,21 @@ class WriteBehind:
         self.buffer_bytes = WRITE_BUFFER_BYTES
         """Bounds the memory of unflushed changes, except that a commit is never divided."""
         self.head: State | None = None
-        """What the newest commit stands at; None before the first."""
+        """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
         """The digest and size after the last commit. The state machine sets them at its start, and
         accounts for the tables that it seals itself."""
         self.before_flush: Callable[[], None] = _nothing
-        """Lets the state machine add its state record."""
+        """Called when a flush begins, so that the state machine can add its state record."""
         self.flushes = 0
         self.flushed_index = 0
         """The applied index in the engine."""
         self._engine = engine
         self._tables: dict[str, BehindTable] = {}
         self._parts: list[Part] | None = None
-        """From ``prepare_commit``."""
+        """The result of ``prepare_commit``, until the commit or abort."""
         self._changes = 0
-        """Records written by the commits in ``committed``, counted anew by each."""
+        """The number of commits in ``committed`` plus their record writes, including overwrites."""
         self._records = self._bytes = 0
         """Number and size of the records in ``committed``."""
         self._txn = engine.read()
@@ -245,21 +248,21 @@ class WriteBehind:
         self._flush: _Flush | None = None
         """Set from the start of a flush until it has succeeded."""
         self._steps: Steps[None] | None = None
-        """The attempt under way."""
+        """The current attempt at ``_flush``, if one is in progress."""
         self._is_due = False
         self._is_requested = False
         self._has_failed = False
-        """The last attempt has."""
+        """Whether the last attempt to flush failed."""
         self._is_urgent = False
-        """The caller is blocked until the fold ends."""
+        """Whether the caller is blocked until the flush ends."""
         self.is_waiting = False
-        """The fold waits for a thread. Its steps return at once and do nothing meanwhile."""
+        """Whether the flush is waiting for a thread. Its steps return at once meanwhile."""
         self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
 
     def table(self, name: str) -> Table:
-        """Handle of a table, made if missing. Raises StorageError."""
+        """The handle of a table, which is created if missing. Raises StorageError."""
         found = self._tables.get(name)
         if found is None:
             found = self._tables[name] = BehindTable(name, self._engine.table(name))
@@ -267,11 +270,11 @@ class WriteBehind:
         return cast("Table", found)
 
     def read(self) -> LiveView:
-        """A live view of what was committed."""
+        """A view that always shows the latest commit."""
         return LiveView(self)
 
     def write(self) -> BehindWriter:
-        """Begin a write transaction; nothing of it is seen before its commit."""
+        """Begin a write transaction. Views do not see its changes until it commits."""
         return BehindWriter(self)
 
     def pinned(self) -> PinnedView:
@@ -291,16 +294,16 @@ class WriteBehind:
         return view
 
     def sync(self) -> None:
-        """Make what was folded durable. Raises StorageError."""
+        """Make the flushed changes durable. Raises StorageError."""
         assert not self.has_pending, "flush first"
         self._engine.sync()
 
     def used_bytes(self) -> int:
-        """Bytes of what was folded."""
+        """The bytes in use in the engine, which excludes unflushed changes."""
         return self._engine.used_bytes()
 
     def close(self) -> None:
-        """Close without folding: what is not folded is in the log. Idempotent."""
+        """Close without flushing, since the log can replay unflushed changes. Idempotent."""
         if not self._is_closed:
             self._is_closed = True
             self.abort_flush()
@@ -313,11 +316,11 @@ class WriteBehind:
             for table in self._tables.values():
                 table.late = None
 
-    # --- folding --------------------------------------------------------------------------------
+    # --- flushing ---------------------------------------------------------------------------------
 
     @property
     def has_pending(self) -> bool:
-        """Something was committed and is not folded."""
+        """Whether there are committed changes that have not been flushed."""
         return self._changes > 0 or self._flush is not None
 
     @property
@@ -327,24 +330,24 @@ class WriteBehind:
 
     @property
     def is_flushing(self) -> bool:
-        """A fold is under way."""
         return self._steps is not None
 
     def is_flush_due(self) -> bool:
-        """Enough has gathered, and nothing may be committed before a fold of it has begun; or the
-        last fold has failed, and nothing before one has succeeded."""
+        """Whether commits must wait for a flush. Normally it only has to begin, but after a failed
+        flush one has to succeed."""
         return self._is_due or self._has_failed
 
     def has_flush_work(self) -> bool:
-        """A fold is under way or due."""
+        """Whether a flush is in progress or due."""
         return self._steps is not None or self._is_due or self._has_failed
 
     def request_flush(self) -> None:
-        """Make a fold of what has been committed due, however little that is."""
+        """Make a flush due, however few changes have been committed."""
         self._is_requested = self._is_due = True
 
     def _has_enough(self) -> bool:
-        """A quarter of the buffer is left for the commits that arrive during a flush."""
+        """Whether the committed changes have reached a threshold for flushing. A quarter of the
+        buffer is reserved for the commits that arrive during a flush."""
         if self._is_requested:
             return True
         quarters = 3 if self._flush is None else 1
@@ -361,8 +364,8 @@ class WriteBehind:
         return self._page_bytes() >= self.buffer_bytes
 
     def _page_bytes(self) -> int:
-        """The most that a flush rewrites of the stored znodes, whose pages are at least half full.
-        The engine holds those pages in memory until its commit."""
+        """An upper estimate of the znode pages that a flush rewrites, given that pages are at least
+        half full. The engine holds those pages in memory until its commit."""
         if self.head is None:
             return 0
         changed = len(self._tables["nodes"].committed.records)
@@ -372,7 +375,7 @@ class WriteBehind:
         return 0 if self.head is None else self.head.applied
 
     def begin_flush(self) -> None:
-        """Begin to write what was committed until now, or repeat a flush that did not end."""
+        """Begin to flush the changes committed so far, or retry a flush that did not complete."""
         assert self._steps is None, "one flush at a time"
         if self._flush is None:
             self.before_flush()
@@ -389,9 +392,10 @@ class WriteBehind:
         self._steps = self._flush_steps(self._flush)
 
     def flush_step(self) -> None:
-        """One step of the fold under way. After the last nothing of it is pending.
+        """Take one step of the current flush.
 
-        Raises StorageError, CorruptionError: then nothing has changed, and none is under way.
+        Raises StorageError or CorruptionError. The attempt is then aborted, and its changes stay in
+        memory for a retry.
         """
         assert self._steps is not None, "a flush has begun"
         try:
@@ -408,13 +412,13 @@ class WriteBehind:
             raise
 
     def abort_flush(self) -> None:
-        """Stop the fold under way, if there is one. The next one repeats it."""
+        """Stop the current flush, if there is one. The next flush writes its changes."""
         if self._steps is not None:
             self._steps.close()
             self._steps = None
 
     def flush(self) -> None:
-        """Write everything that was committed, at once. Raises as ``flush_step`` does."""
+        """Write all committed changes, blocking until done. Raises as ``flush_step`` does."""
         self._finish_flush()
         while self.has_pending:
             self.begin_flush()
@@ -509,12 +513,12 @@ class WriteBehind:
 
     @property
     def engine(self) -> Environment:
-        """The engine, which lacks what is not flushed."""
+        """The engine, without the unflushed changes."""
         return self._engine
 
     @property
     def engine_txn(self) -> ReadTxn:
-        """The engine as of the last fold."""
+        """A read transaction on the engine as of the last flush."""
         return self._txn
 
     def prepare_commit(self) -> Steps[None]:
@@ -524,7 +528,9 @@ class WriteBehind:
         changed = [table for table in self._tables.values() if table.fresh]
         records = size = 0
         for table in changed:
-            self.complete(table)  # Otherwise a read between two steps could create a key.
+            # Otherwise a read between two steps could add the ``late`` record after ``seal`` has
+            # classified its key as new.
+            self.complete(table)
             keys, at = list(table.fresh), 0
             while at < len(keys):
                 if records >= STEP_RECORDS or size >= STEP_BYTES:
@@ -541,7 +547,7 @@ class WriteBehind:
         return _scan(self._txn, table.base, (table.flushing,), start, stop)
 
     def commit(self) -> None:
-        """Commit what the writer left in ``fresh``."""
+        """Move the write transaction's changes from ``fresh`` to ``committed``."""
         if self._parts is None:
             to_end(self.prepare_commit())
         self._changes += 1
@@ -563,7 +569,7 @@ class WriteBehind:
         self._is_due = self._has_enough()
 
     def abort(self) -> None:
-        """Drop what is in ``fresh`` and ``found``."""
+        """Discard the write transaction's changes and cached reads."""
         self._parts = None
         for table in self._tables.values():
             if table.fresh or table.found:
@@ -574,7 +580,7 @@ class WriteBehind:
 
 
 def _nothing() -> None:
-    """Before there is a state machine."""
+    """The ``before_flush`` callback while no state machine is attached."""
 
 
 def _write_some(txn: WriteTxn, base: Table, changes: Iterator[tuple[bytes, bytes | None]]) -> int:
@@ -610,7 +616,7 @@ def _scan(
 
 
 class LiveView:
-    """Reads what was committed last."""
+    """A read view that always shows the latest commit."""
 
     __slots__ = ("env",)
 
@@ -626,7 +632,7 @@ class LiveView:
         return self.env.engine_txn
 
     def layers(self, table: BehindTable) -> tuple[Overlay, ...]:
-        """What lies over the engine here, oldest first."""
+        """The in-memory layers that this view reads on top of the engine, oldest first."""
         self.env.complete(table)
         return (table.flushing, table.committed)
 
@@ -635,7 +641,7 @@ class LiveView:
         return self._rows(cast("BehindTable", db), start, stop, descending=False)
 
     def scan_back(self, db: Table, start: bytes, stop: bytes | None = None) -> Rows:
-        """The same, descending."""
+        """Records with start <= key < stop, descending."""
         return self._rows(cast("BehindTable", db), start, stop, descending=True)
 
     def _rows(
@@ -656,7 +662,7 @@ class LiveView:
         return self.base().count(table.base)
 
     def close(self) -> None:
-        """Nothing is pinned."""
+        """Do nothing, because a live view holds no resources."""
 
     def __enter__(self) -> Self:
         return self
@@ -685,15 +691,13 @@ class PinnedView(LiveView):
         env.pins.add(self)
 
     def base(self) -> ReadTxn:
-        """The engine as it was."""
         return self._txn
 
     def layers(self, table: BehindTable) -> tuple[Overlay, ...]:
-        """What was not flushed then."""
         return self._layers[table.name]
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
-        """The record as it was, sealed."""
+        """The sealed record as of the pinned commit."""
         table = cast("BehindTable", db)
         flushing, committed = self._layers[table.name]
         if key in committed.records:
@@ -710,7 +714,7 @@ class PinnedView(LiveView):
 
 
 class BehindWriter(LiveView):
-    """The one write transaction. Its changes lie in ``fresh`` of the tables."""
+    """The single write transaction. Its changes are kept in each table's ``fresh`` layer."""
 
     __slots__ = ()
 
@@ -733,8 +737,8 @@ class BehindWriter(LiveView):
         return self.env.get(key, default, db)
 
     def put(self, key: bytes, value: bytes, *, db: Table) -> object:
-        """Store ``value`` under ``key``; its first bytes are room for the checksum where the
-        table's records are sealed by the commit."""
+        """Store ``value`` under ``key``. It must start with a placeholder checksum, or with the
+        real one in the tables of SEALED_BY_WRITER."""
         cast("BehindTable", db).fresh[key] = value
         return True
 
@@ -749,7 +753,7 @@ class BehindWriter(LiveView):
         cast("BehindTable", db).fresh[key] = None
 
     def commit(self) -> None:
-        """Make the changes visible; a fold makes them survive the process."""
+        """Make the changes visible. They survive a process exit only after a flush."""
         self.env.commit()
 
     def abort(self) -> None:
@@ -757,5 +761,4 @@ class BehindWriter(LiveView):
         self.env.abort()
 
     def close(self) -> None:
-        """As ``abort``."""
         self.env.abort()

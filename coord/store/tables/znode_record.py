@@ -38,22 +38,22 @@ WAITER: Final = 32
 NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
 STAMPED: Final = struct.Struct(">IqqqqiiiQiiqQ")
-"""crc, Stat and changed: what a new node begins with."""
+"""The start of a record: crc, Stat and changed."""
 INITIAL: Final = struct.Struct(">4x8s8s8s8s12xQi4x8s8s")
-"""``STAMPED`` of a new node, with the revision and the time already packed: czxid, mzxid, ctime,
+"""``STAMPED`` for a new znode, with the revisions and times already packed: czxid, mzxid, ctime,
 mtime, owner, data length, pzxid, changed."""
 WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
-"""What a write reads of the old record: czxid, ctime, version, (cversion, aversion, owner),
-(child count, pzxid), changed, flags, ACL length, path length."""
+"""The fields that a set reads from the old record: czxid, ctime, version, (cversion, aversion,
+owner), (child count, pzxid), changed, flags, ACL length, path length."""
 REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
-"""What it makes: czxid, mzxid, ctime, mtime, version, (…), data length, (…), changed. Numbers that
-are only passed on stay bytes."""
+"""The fields that a set writes: czxid, mzxid, ctime, mtime, version, (…), data length, (…),
+changed. Fields that are only copied stay packed, including the two groups of ``WRITTEN``."""
 CHILDREN: Final = struct.Struct(">iiQiiq")
-"""cversion, aversion, ephemeral owner, data length, child count, pzxid: at CHILDREN_AT."""
+"""The fields at CHILDREN_AT: cversion, aversion, owner, data length, child count, pzxid."""
 DELETABLE: Final = struct.Struct(">36xi8xQ4xi")
-"""What a delete checks: version, ephemeral owner, child count."""
+"""The fields that a delete checks: version, ephemeral owner, child count."""
 REMOVED: Final = struct.Struct(">72x8sBHH")
-"""What it then reads: changed, flags, ACL length, path length."""
+"""The fields that a delete reads after its checks: changed, flags, ACL length, path length."""
 TTL_FIELDS: Final = struct.Struct(">QQ")
 _SHAPE: Final = struct.Struct(">BHH")
 _WIDE_LENGTHS: Final = struct.Struct(">II")
@@ -75,7 +75,7 @@ _OPEN_WIRE: Final = [[31, "world", "anyone"]]
 
 
 class Node(NamedTuple):
-    """A stored node, taken apart. Field order is that of ``NODE``."""
+    """The decoded fixed-size fields of a znode record, in the order of ``NODE``."""
 
     crc: int
     czxid: int
@@ -96,7 +96,6 @@ class Node(NamedTuple):
 
     @classmethod
     def of(cls, record: bytes) -> Node:
-        """Take a record apart."""
         fields = NODE.unpack_from(record)
         if record[FLAGS_AT] & WIDE:
             fields = fields[:-2] + _WIDE_LENGTHS.unpack_from(record, PATH_AT)
@@ -108,22 +107,20 @@ class Node(NamedTuple):
 
     @property
     def path_at(self) -> int:
-        """Offset of the path."""
         return PATH_AT + _WIDE_LENGTHS.size if self.flags & WIDE else PATH_AT
 
     @property
     def acl_at(self) -> int:
-        """Offset of the ACL."""
         return self.path_at + self.path_length
 
     @property
     def ttl_at(self) -> int:
-        """Offset of the time to live, if it has one."""
+        """The offset just after the ACL, where a TTL znode has its ``TTL_FIELDS``."""
         return self.path_at + self.path_length + self.acl_length
 
     @property
     def data_at(self) -> int:
-        """Offset of the data, or of the key of the data that lies apart."""
+        """The offset of the data, or of its blob key."""
         return self.ttl_at + (TTL_FIELDS.size if self.flags & TTL else 0)
 
 
@@ -136,7 +133,7 @@ def pack_shape(flags: int, acl_length: int, path_length: int) -> bytes:
 
 
 def offsets_of(record: bytes) -> tuple[int, int, int]:
-    """Where the path starts, where the ACL starts, and where it ends."""
+    """The offsets of the path, of the ACL, and of the end of the ACL."""
     flags, acl_length, path_length = _SHAPE.unpack_from(record, FLAGS_AT)
     at = PATH_AT
     if flags & WIDE:
@@ -146,7 +143,7 @@ def offsets_of(record: bytes) -> tuple[int, int, int]:
 
 
 def is_at(record: bytes, path: bytes) -> bool:
-    """Whether a record is that of the node at ``path`` and not of one whose key collides."""
+    """Whether the record belongs to ``path``, rather than to another path with the same key."""
     if record[FLAGS_AT] & WIDE:
         return raw_path_of(record) == path
     length = record[PATH_AT - 2] << 8 | record[PATH_AT - 1]
@@ -154,34 +151,30 @@ def is_at(record: bytes, path: bytes) -> bool:
 
 
 def raw_path_of(record: bytes) -> bytes:
-    """The node's path as it is stored."""
     start, end, _ = offsets_of(record)
     return record[start:end]
 
 
 def path_of(record: bytes) -> str:
-    """The node's path."""
     return raw_path_of(record).decode()
 
 
 def acl_of(record: bytes) -> tuple[Acl, ...]:
-    """The node's ACL."""
     return acls.unpack(packed_acl_of(record))
 
 
 def packed_acl_of(record: bytes) -> bytes:
-    """The node's ACL as it is stored."""
+    """The znode's ACL in msgpack, or b"" for the open ACL."""
     _, start, end = offsets_of(record)
     return record[start:end]
 
 
 def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
-    """The stored form of an ACL as it came in a command; an open one is empty. ``acl.unpack`` is
-    the inverse.
+    """Convert a command's ACL to its stored form, which is empty for the open ACL.
 
-    Raises InvalidAclError if it is empty, too long, has an entry that is none, or is a text: the
-    gateway's reason why the caller's ACL does not stand for one (it could not refuse it at once,
-    because other errors come first).
+    ``acl.unpack`` is the inverse. Raises InvalidAclError if the ACL is empty or too long, has a
+    malformed entry, or is a string. The gateway replaces an invalid ACL with such an error message
+    instead of refusing the write, because other errors take precedence.
     """
     if entries == _OPEN_WIRE:
         return b""
@@ -212,14 +205,14 @@ def _is_entry(entry: Any, permissions: range) -> bool:
 
 
 def wrap32(value: int) -> int:
-    """A counter of the Stat after it grew: 32 bits, signed, as ZooKeeper's overflow."""
+    """Wrap an incremented stat counter to a signed 32-bit integer, as ZooKeeper does."""
     return value - 2**32 if value > INT32_MAX else value
 
 
 def children_created(cversion: int, children: int) -> int:
-    """How many children a node ever had: numbers its sequential children.
+    """The number of children ever created under a znode, which is its next sequential suffix.
 
-    ``cversion`` is the client's form, 2 × created − children (``model.znode.Stat``). Counts 2³¹
-    children and starts again at 0.
+    ``cversion`` is in the form that clients see, 2 × created − children (``model.znode.Stat``). The
+    count wraps to 0 at 2³¹.
     """
     return (cversion + children & 0xFFFF_FFFF) >> 1
