@@ -28,13 +28,16 @@ from coord.store.apply.session_commands import (
     open_session,
 )
 from coord.store.apply.write_parts import join_parts, keep_part
-from coord.store.apply.writes import apply_write, apply_writes
+from coord.store.apply.writes import KIND, PATH, WHO, apply_write, apply_writes
 from coord.store.tables.schema import CRC_BYTES, FEATURE_LEVEL
 
 
 def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps[None]:
-    """Apply one entry. Raises CorruptionError, NewerFormatError for a kind that is not known:
-    a newer member may have known it, so that skipping it would make the members differ."""
+    """Apply one entry of any kind, in steps.
+
+    Raises CorruptionError, or NewerFormatError for an unknown kind. A server with a newer release
+    may have applied such an entry, so skipping it would make the replicas diverge.
+    """
     packed_acl = b""
     if len(payload) <= LONG_COMMAND_BYTES:
         wall_ms, log_ms, fields = commands.decode(payload)
@@ -92,8 +95,8 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
 def _single_write(
     ctx: ApplyContext, fields: list[Any], payload: bytes, packed_acl: bytes
 ) -> Steps[None]:
-    if fields[0] == requests.CREATE and fields[6].endswith(STATS_SUFFIX):
-        yield from measure_ahead(ctx.tree, fields[6])
+    if fields[KIND] == requests.CREATE and fields[PATH].endswith(STATS_SUFFIX):
+        yield from measure_ahead(ctx.tree, fields[PATH])
     ctx.tree.packed_acl = packed_acl
     entries = LogSlice(Index(ctx.index), Term(0), EntryKind.NORMAL, [payload])
     count = yield from with_acl_loaded(partial(apply_writes, ctx, entries, 0, 1))
@@ -107,7 +110,8 @@ def _joined_write(
     fields = yield from join_parts(ctx, session, generation, seq, count)
     if fields is None:
         return
-    kind, ctx.tree.who = fields[0], fields[5]
+    kind = fields[KIND]
+    ctx.tree.who = fields[WHO]
     if kind == requests.MULTI:
         yield from _transaction(ctx, fields, is_short=False)
     else:
@@ -128,7 +132,7 @@ def _transaction(ctx: ApplyContext, fields: list[Any], *, is_short: bool) -> Ste
 
 
 def _raise_feature_level(ctx: ApplyContext, level: int) -> None:
-    """The level only grows. Body: (level in force,)."""
+    """Raise the feature level. A lower level is ignored. Reply body: (level in force,)."""
     if level > ctx.limits.feature_level:
         raise NewerFormatError(
             f"entry {ctx.index} raises the feature level to {level}, but this version supports"
