@@ -18,21 +18,23 @@ from struct import Struct
 from typing import Any, Final
 
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""io_setup, io_destroy, io_getevents, io_submit."""
+"""The system call numbers of io_setup, io_destroy, io_getevents and io_submit."""
 _PWRITE: Final = 1
 _EVENTFD: Final = 1
 _DSYNC: Final = 2
 _IOCB: Final = Struct("<QIIHhIQQqQII")
-"""data, key, rw_flags, opcode, priority, fd, buffer, bytes, offset, reserved, flags, resfd."""
+"""``struct iocb``: data, key, rw_flags, opcode, priority, fd, buffer, bytes, offset, reserved,
+flags, resfd."""
 _EVENT: Final = Struct("<QQqq")
-"""data, iocb, result, second result."""
+"""``struct io_event``: data, iocb, result, second result."""
 _COUNTER_BYTES: Final = 8
 """Reading an eventfd returns its counter and resets it."""
 ALIGNMENT: Final = 4096
 
 
 def _open(path: Path) -> tuple[tuple[int, int, int, int], int, int]:
-    """The system call numbers, the file and an eventfd. Raises OSError on other systems."""
+    """Return the system call numbers, the file's descriptor and an eventfd. Raises OSError if the
+    system does not support asynchronous direct I/O."""
     calls = _CALLS.get(platform.machine())
     # A Python that was built against an old C library has no eventfd.
     if sys.platform == "linux" and calls is not None and hasattr(os, "eventfd"):
@@ -48,15 +50,16 @@ def _open(path: Path) -> tuple[tuple[int, int, int, int], int, int]:
 class DirectFile:
     """An existing file, written in whole blocks of ALIGNMENT bytes.
 
-    Invariant: at most one write is under way, and its bytes lie in ``_buffer`` until it is over.
+    Invariant: at most one write is in flight, and ``_buffer`` holds its bytes until it completes.
     """
 
     def __init__(self, path: Path, bytes_max: int) -> None:
-        """``bytes_max``: of one write. Raises OSError where this is not to be had: another
-        system, a file system without direct I/O, a container that forbids the calls."""
+        """``bytes_max`` is the size of the largest write. Raises OSError if the operating system or
+        file system lacks asynchronous direct I/O, or a container forbids the calls."""
         calls, self._fd, event = _open(path)
         self.event = event
-        """Readable when the write is over: ask ``is_over``, then ``result``."""
+        """An eventfd that becomes readable when the write completes. The caller then calls
+        ``is_over`` and ``result``."""
         self._setup, self._destroy, self._getevents, self._submit = calls
         self._call: Any = ctypes.CDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long
@@ -82,8 +85,8 @@ class DirectFile:
         return done
 
     def write(self, data: bytes, offset: int) -> None:
-        """Begin to make ``data`` durable at ``offset``, a multiple of ALIGNMENT. What follows it up
-        to the next one is overwritten with anything. Raises OSError."""
+        """Start a durable write of ``data`` at ``offset``, a multiple of ALIGNMENT. The rest of the
+        last block is overwritten with arbitrary bytes. Raises OSError."""
         assert not self._expected, "one write at a time"
         size = -(-len(data) // ALIGNMENT) * ALIGNMENT
         self._buffer[: len(data)] = data
@@ -93,8 +96,8 @@ class DirectFile:
         self._expected = size
 
     def is_over(self) -> bool:
-        """Whether the write that was begun has ended; asked once, when ``event`` is readable, it
-        says so and forgets it."""
+        """Whether the write has completed. This resets ``event``, so it returns True only once for
+        each write."""
         try:
             os.read(self.event, _COUNTER_BYTES)
         except BlockingIOError:
@@ -102,14 +105,14 @@ class DirectFile:
         return True
 
     def wait(self) -> None:
-        """Wait until it has."""
+        """Block until the write completes, and reset ``event``."""
         end = select.poll()
         end.register(self.event, select.POLLIN)
         end.poll()
         os.read(self.event, _COUNTER_BYTES)
 
     def result(self) -> OSError | None:
-        """Why the write that is over has failed, or None."""
+        """Collect the completed write and return its error, or None if it succeeded."""
         assert self._expected, "a write has begun"
         self._checked(self._getevents, self._context, 1, 1, self._outcome, None)
         expected, self._expected = self._expected, 0
@@ -121,7 +124,7 @@ class DirectFile:
         return None
 
     def close(self) -> None:
-        """Let go of it; no write may be under way."""
+        """Close the file. No write may be in flight."""
         assert not self._expected, "a write is under way"
         self._call(self._destroy, self._context)
         os.close(self.event)

@@ -47,8 +47,8 @@ def sync_data(fd: int) -> None:
 
 
 def start_writeback(file: Path, offset: int, size: int) -> None:
-    """Have Linux write a part of a file, in pieces with pauses that leave the disk to log commits.
-    This makes nothing durable, so it ignores errors."""
+    """Have Linux write back a range of a file in pieces, with pauses that leave the disk free for
+    log commits. This makes nothing durable, so errors are ignored."""
     call = getattr(ctypes.CDLL(None), "sync_file_range", None)
     if call is not None:
         with suppress(OSError), file.open("rb", buffering=0) as opened:

@@ -16,18 +16,19 @@ REMOTE: Final = frozenset({
     "9p", "afs", "beegfs", "ceph", "cifs", "coda", "gfs2", "glusterfs", "gpfs", "lustre", "ncpfs",
     "nfs", "nfs4", "ocfs2", "orangefs", "pvfs2", "smb3", "smbfs", "vboxsf", "virtiofs", "vmhgfs",
 })  # fmt: skip
-"""Names as in the third-last column of mountinfo. All of FUSE counts too."""
+"""Non-local file system types, as mountinfo names them. ``is_remote`` adds all FUSE types."""
 
 SYNCING_DIRECT_WRITES: Final = frozenset({"ext4", "xfs"})
-"""On btrfs some kernels end a queued direct write as durable without having synced it; ZFS makes
-the caller wait for it. Of what lies below an overlay nothing is known."""
+"""File systems that are safe for asynchronous direct writes. On btrfs, some kernels report such a
+write as durable without syncing it. ZFS blocks the caller. An overlay hides which file system is in
+use."""
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
 
 
 def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
-    """Raise StorageError if ``directory`` lies on a file system that is not local. Where the
-    kernel does not tell, it passes."""
+    """Raise StorageError if ``directory`` is not on a local file system. A file system whose type
+    cannot be determined is accepted."""
     kind = kind_of(directory, mounts)
     if kind is not None and is_remote(kind):
         raise StorageError(
@@ -37,12 +38,12 @@ def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
 
 
 def is_remote(kind: str) -> bool:
-    """Network, host-shared and FUSE file systems."""
+    """Whether ``kind`` is a network, host-shared or FUSE file system."""
     return kind in REMOTE or kind == "fuse" or kind.startswith(("fuse.", "fuseblk"))
 
 
 def syncs_direct_writes(directory: Path) -> bool:
-    """A queued direct write that is to be durable can be relied on, and holds up nobody."""
+    """Whether asynchronous direct writes in ``directory`` are durable and do not block."""
     return kind_of(directory) in SYNCING_DIRECT_WRITES
 
 
@@ -58,7 +59,7 @@ def kind_of(directory: Path, mounts: Path = MOUNTS) -> str | None:
         fields, _, tail = line.partition(" - ")
         point = _unescape(fields.split(" ")[4])
         holds = real_path == point or real_path.startswith(point.rstrip("/") + "/")
-        # Of two mounts on one place the later one covers the earlier.
+        # A later mount on the same mount point hides the earlier one.
         if holds and len(point) >= best:
             best, found = len(point), tail.split(" ")[0]
     return found

@@ -13,7 +13,8 @@ from pathlib import Path
 
 
 class FreezeGuard:
-    """Has an unnamed file, so that it waits for no other writer. Does nothing without one."""
+    """Writes to its own unnamed file, so that it never waits for another writer. The guard does
+    nothing if that file cannot be created."""
 
     def __init__(self, directory: Path | None) -> None:
         self._fd = -1

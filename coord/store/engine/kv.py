@@ -9,9 +9,9 @@ Rules:
 
 1. A key is 1 to 511 bytes long; values may be empty.
 2. There is at most one write transaction; a second ``write()`` waits (LMDB) or fails (memory).
-3. Do not write to a table while a scan of it in the same transaction is open: finish it first.
-4. Open a table before the transactions that use it begin: an older one does not know it.
-5. A transaction belongs to one thread at a time; the writer to the thread that began it.
+3. A transaction must not write to a table while it has an open scan of that table.
+4. A table must be opened before any transaction that uses it begins.
+5. One thread at a time may use a transaction. A write transaction stays on its first thread.
 """
 
 from __future__ import annotations
@@ -25,15 +25,14 @@ KEY_BYTES_MAX: Final = 511
 
 
 class Table(Protocol):
-    """Handle of one table, got from ``Environment.table``; means something to its environment
-    only."""
+    """An opaque table handle from ``Environment.table``, valid only in that environment."""
 
 
 class ReadTxn(Protocol):
-    """One consistent state of the environment; sees nothing committed after it began.
+    """A consistent view of the environment that excludes later commits.
 
-    Reads may raise what ``Environment.failures`` names besides StorageError: they are the
-    engine's own methods.
+    Reads call the engine directly, so they may raise ``Environment.failures`` as well as
+    StorageError.
     """
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
@@ -54,12 +53,10 @@ class ReadTxn(Protocol):
         ...
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
-        """Keys of the same records as ``scan``; values are not touched."""
+        """The keys of the same records as ``scan``, without reading the values."""
         ...
 
-    def count(self, db: Table) -> int:
-        """Number of records in the table."""
-        ...
+    def count(self, db: Table) -> int: ...
 
     def close(self) -> None:
         """Release the state that this transaction pins. Idempotent."""
@@ -78,25 +75,24 @@ class ReadTxn(Protocol):
 
 
 class WriteTxn(ReadTxn, Protocol):
-    """The writer: sees its own changes; nobody else does before ``commit``."""
+    """The write transaction. It sees its own changes, which others see only after ``commit``."""
 
-    def put(self, key: bytes, value: bytes, *, db: Table) -> object:
-        """Store ``value`` under ``key``."""
-        ...
+    def put(self, key: bytes, value: bytes, *, db: Table) -> object: ...
 
     def delete(self, key: bytes, *, db: Table) -> bool:
         """Remove ``key``; False if there was none."""
         ...
 
     def discard(self, key: bytes, *, db: Table) -> None:
-        """Remove ``key``, if there is one: nobody has to look."""
+        """Remove ``key`` if it exists. Unlike ``delete``, this needs no lookup."""
         ...
 
     def commit(self) -> None:
-        """Make the changes visible; durable too if the environment syncs every commit.
+        """Make the changes visible, and durable if the environment syncs every commit.
 
-        Raises StorageError: whether the changes survive is then unknown, and the process must
-        end without acknowledging anything (a failed fsync must not be retried).
+        After a StorageError it is unknown whether the changes survive, and the process must exit
+        without acknowledging them. A failed fsync must not be retried, because the second call can
+        report success for lost data.
         """
         ...
 
@@ -109,31 +105,28 @@ class Environment(Protocol):
     """A set of tables with one writer and any number of readers."""
 
     name: str
-    """What messages about damage call it: the path of the file."""
+    """The name used in error messages, normally the path of the file."""
     failures: tuple[type[Exception], ...]
-    """What reads, ``put`` and ``delete`` may raise besides StorageError: the engine's own
-    errors."""
+    """The engine's own exceptions, which reads, ``put`` and ``delete`` may raise."""
     damage: tuple[type[Exception], ...]
-    """Those of them which mean that the file is not what was written to it."""
+    """The subset of ``failures`` that indicates a corrupt file."""
     commit_checksum: int | None
-    """32 bits, not 0, by which the owner knows a committed state. Set before a commit; found again
-    when the environment is next opened if they are those of its newest commit. None: not known."""
+    """A nonzero 32-bit checksum of the state, which the owner sets before each commit. After
+    opening, it is the checksum of the newest commit, or None if that is unknown."""
 
     def table(self, name: str) -> Table:
-        """Handle of a table, made if missing. Before the transactions that use it."""
+        """Open a table, creating it if it is missing. See rule 4 above."""
         ...
 
     def read(self) -> ReadTxn:
         """Begin reading the newest committed state."""
         ...
 
-    def write(self) -> WriteTxn:
-        """Begin the write transaction."""
-        ...
+    def write(self) -> WriteTxn: ...
 
     def refresh(self, txn: ReadTxn) -> ReadTxn:
-        """Move a long-lived reader to the newest committed state; returns the reader to use from
-        now on. Scans and bound methods taken from it before are void."""
+        """Move a long-lived reader to the newest committed state, and return the reader to use.
+        Scans and bound methods of the old reader become invalid."""
         ...
 
     def sync(self) -> None:
@@ -141,7 +134,7 @@ class Environment(Protocol):
         ...
 
     def used_bytes(self) -> int:
-        """Bytes that records and their index pages take, free pages not counted."""
+        """The size of the records and their index pages, excluding free pages."""
         ...
 
     def close(self) -> None:

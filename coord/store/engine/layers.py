@@ -7,14 +7,17 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 
 Layer = dict[bytes, bytes | None]
-"""Key to record; None: deleted."""
+"""Changed records by key. None marks a deletion."""
 
 
 class SortedLayer:
-    """A layer whose keys are found by range. Writing to the layer costs nothing more: keys that
-    came since somebody last looked are its newest, and are sorted in by whoever looks next.
+    """A layer with range lookups that add no cost to writes.
 
-    Invariant: ``_keys`` are the oldest of the layer. Whoever deletes any calls ``forget``.
+    A dict keeps insertion order, so the keys added since the last lookup are at its end. The next
+    lookup merges them into the sorted list.
+
+    Invariant: ``_keys`` holds the layer's oldest keys. A caller that removes keys from ``records``
+    must call ``forget``.
     """
 
     __slots__ = ("_keys", "records")
@@ -24,7 +27,7 @@ class SortedLayer:
         self._keys: list[bytes] = []
 
     def forget(self) -> None:
-        """Keys have gone."""
+        """Discard the sorted list after keys were removed from ``records``."""
         self._keys.clear()
 
     def within(self, start: bytes, stop: bytes | None) -> list[bytes]:
@@ -55,8 +58,8 @@ def laid_over(
     *,
     descending: bool = False,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """``base``, which are the engine's records from ``start`` to before ``stop``, with those of
-    ``layer`` in the same range."""
+    """Merge ``base``, the engine's records with start <= key < stop, with the changes that
+    ``layer`` has in that range."""
     inside = ((k, v) for k, v in layer.items() if start <= k and (stop is None or k < stop))
     changed = sorted(inside, reverse=descending)
     return merged(base, changed, descending=descending) if changed else base
@@ -73,8 +76,8 @@ def merged(
     descending: bool,
     finish: Callable[[bytes, bytes], bytes] = _as_is,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """``base`` with ``changed`` laid over it; both in the same order. ``finish`` is applied to a
-    changed record only when the scan reaches it."""
+    """Apply ``changed`` to ``base``. Both must be sorted in the same direction. ``finish`` is
+    called on a changed record only when the scan reaches it."""
     at = 0
     for found in base:
         key = found[0]

@@ -50,8 +50,8 @@ DAMAGE: Final[tuple[type[Exception], ...]] = (
     lmdb.BadTxnError,
     lmdb.BadDbiError,
 )
-"""What LMDB raises when it meets a page that is not what it wrote. The last four would else be
-answers to mistakes of ours."""
+"""The errors that LMDB raises on a corrupt page. The last four can also result from misuse of its
+API, but are treated as corruption."""
 
 
 class LmdbReadTxn:
@@ -70,7 +70,6 @@ class LmdbReadTxn:
     def scan(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Records with start <= key < stop, ascending."""
         with self._txn.cursor(cast("Any", db)) as cursor:
             if not (cursor.set_range(start) if start else cursor.first()):
                 return
@@ -89,7 +88,6 @@ class LmdbReadTxn:
     def scan_back(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Records with start <= key < stop, descending."""
         if stop == b"":
             return
         with self._txn.cursor(cast("Any", db)) as cursor:
@@ -107,7 +105,6 @@ class LmdbReadTxn:
                 yield record
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
-        """Keys with start <= key < stop, ascending; values are not touched."""
         with self._txn.cursor(cast("Any", db)) as cursor:
             if not (cursor.set_range(start) if start else cursor.first()):
                 return
@@ -123,24 +120,22 @@ class LmdbReadTxn:
                 yield key
 
     def count(self, db: Table) -> int:
-        """Number of records in the table."""
         return self._txn.stat(cast("Any", db))["entries"]
 
     def close(self) -> None:
-        """End the transaction."""
         self._guard.wait()
         self._txn.abort()
 
     def renew(self, env: lmdb.Environment) -> None:
-        """Let go of the pinned state and pin the newest one (py-lmdb keeps aborted readers for
-        reuse, so this is cheap)."""
+        """Release the pinned state and pin the newest one. This is cheap, because py-lmdb reuses
+        aborted readers."""
         self.close()
         self._txn = env.begin()
         self.get = self._txn.get
 
     @property
     def handle(self) -> lmdb.Transaction[bytes]:
-        """py-lmdb's transaction, for the copy of the environment it pins."""
+        """py-lmdb's transaction, which ``LmdbEnvironment.copy`` needs."""
         return self._txn
 
     def __enter__(self) -> Self:
@@ -156,7 +151,7 @@ class LmdbReadTxn:
 
 
 def _out_of_order(name: str, before: bytes, after: bytes) -> CorruptionError:
-    """Where pages have changed places a walk along them may go in a circle, for ever."""
+    """Scans check the key order, because misplaced pages could make a cursor loop forever."""
     return CorruptionError(f"{name}: keys out of order: {after.hex()} follows {before.hex()}")
 
 
@@ -175,7 +170,6 @@ class LmdbWriteTxn(LmdbReadTxn):
         self.delete = txn.delete
 
     def discard(self, key: bytes, *, db: Table) -> None:
-        """Remove ``key``, if there is one."""
         self.delete(key, db=db)
 
     def commit(self) -> None:
@@ -195,12 +189,12 @@ class LmdbWriteTxn(LmdbReadTxn):
                 writeback.after_commit()
 
     def abort(self) -> None:
-        """Drop the changes; harmless after ``commit``."""
         self._txn.abort()
 
 
 class LmdbEnvironment:
-    """Tables in ``directory/data.mdb``. Make it with ``open_environment``."""
+    """The tables in one LMDB file. ``open_environment``, ``open_reader`` and ``open_image`` create
+    instances."""
 
     failures: tuple[type[Exception], ...] = (lmdb.Error,)
     damage: tuple[type[Exception], ...] = DAMAGE
@@ -227,9 +221,12 @@ class LmdbEnvironment:
     def in_thread(
         job: Callable[[], None], must_block: Callable[[], bool] = lambda: False
     ) -> Generator[None, None, None]:
-        """Run a write transaction on a thread, since a large commit cannot be divided. A step waits
-        for the thread only if ``must_block``; closing the generator always does. Raises as ``job``
-        does."""
+        """Run ``job``, a write transaction, on a thread, because a large commit cannot be divided.
+
+        The generator yields while the thread runs. It blocks until the thread ends if
+        ``must_block`` returns True or the generator is closed. The job's exception is raised in the
+        caller.
+        """
         outcomes: list[BaseException | None] = []
         thread = Thread(target=lambda: outcomes.append(outcome_of(job)), name="tree-writer")
         try:
@@ -246,7 +243,7 @@ class LmdbEnvironment:
             raise outcomes[0]
 
     def table(self, name: str) -> Table:
-        """Handle of a table, made if missing. Raises StorageError."""
+        """Open a table, creating it unless the environment is read-only. Raises StorageError."""
         handle = self._tables.get(name)
         if handle is None:
             try:
@@ -271,26 +268,27 @@ class LmdbEnvironment:
     def write(self) -> WriteTxn:
         """Begin writing; waits for another writer. Raises StorageError, CorruptionError."""
         try:
-            self._env.reader_check()  # a reader that was killed would pin its pages for good
+            self._env.reader_check()  # A killed reader would pin its pages forever.
             return LmdbWriteTxn(self._env.begin(write=True), self)
         except lmdb.Error as error:
             raise self._not_begun("write", error) from error
 
     def _not_begun(self, what: str, error: lmdb.Error) -> StorageError:
-        """A file that has outgrown the map of its only writer has not grown: its meta page is
-        damaged. That of another process may have."""
+        """Classify a failure to begin a transaction.
+
+        MapResizedError means that another process has grown the file. A read-only process can see
+        that legitimately. In the file's only writer, it means that the meta page is corrupt.
+        """
         outgrown = isinstance(error, lmdb.MapResizedError) and not self._readonly
         kind = CorruptionError if outgrown or isinstance(error, DAMAGE) else StorageError
         return kind(f"{self.name}: cannot {what}: {error}")
 
     def refresh(self, txn: ReadTxn) -> ReadTxn:
-        """Move a reader to the newest committed state."""
         assert isinstance(txn, LmdbReadTxn)
         txn.renew(self._env)
         return txn
 
     def sync(self) -> None:
-        """Flush everything committed to the disk. Raises StorageError."""
         try:
             self._env.sync(True)
         except lmdb.Error as error:
@@ -310,8 +308,12 @@ class LmdbEnvironment:
 
     @contextmanager
     def copy(self, txn: ReadTxn) -> Iterator[BinaryIO]:
-        """A compacted copy of the state that ``txn`` pins, to be read to its end. Another thread
-        makes it, without holding the interpreter's lock. Raises StorageError once it has ended."""
+        """Stream a compacted copy of the state that ``txn`` pins. The caller must read it to the
+        end.
+
+        A thread writes the copy without holding the interpreter lock. If it fails, StorageError is
+        raised on leaving the context.
+        """
         source, sink = os.pipe()
         outcomes: list[BaseException | None] = []
 
@@ -319,7 +321,7 @@ class LmdbEnvironment:
             outcomes.append(outcome_of(lambda: self._copy_to(sink, txn)))
             os.close(sink)
 
-        # A daemon, as its reader is: whoever stops reading ends it.
+        # Like the reading thread, this one is a daemon. Closing the pipe ends it early.
         copier = Thread(target=work, name="store-copier", daemon=True)
         copier.start()
         try:
@@ -340,14 +342,13 @@ class LmdbEnvironment:
             raise StorageError(f"{self.name}: copy failed: {error}") from error
 
     def close(self) -> None:
-        """Close; all transactions must have ended."""
         self._tables.clear()
         self.guard.close()
         self._env.close()
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable (a rename is not before this)."""
+    """Make a directory's entries durable. Until then, a power loss can undo a rename."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         sync_all(fd)
@@ -365,7 +366,7 @@ def sync_file(file: Path) -> None:
 
 
 def environment_exists(directory: Path) -> bool:
-    """An environment was made there once; it may be damaged."""
+    """Whether an environment was created at ``directory``, even if it is now corrupt."""
     return directory.is_dir()
 
 
@@ -375,9 +376,8 @@ def create_environment(
     map_bytes: int = MAP_BYTES,
     meta: Iterable[tuple[bytes, bytes]] = (),
 ) -> None:
-    """Make an environment at ``directory`` that holds the records ``meta`` in a table of that
-    name, so that a crash at any point leaves either nothing there or all of it. Raises
-    StorageError."""
+    """Create an environment whose table ``meta`` holds the given records. A crash leaves either the
+    complete environment at ``directory`` or nothing. Raises StorageError."""
     fresh = directory.with_name(directory.name + ".new")
     if fresh.exists():
         shutil.rmtree(fresh)
@@ -405,8 +405,9 @@ def open_environment(
 ) -> LmdbEnvironment:
     """Open an environment that ``create_environment`` made.
 
-    ``sync=False``: commits survive the process, not the machine. Raises CorruptionError if its
-    file is missing, empty or not LMDB's; StorageError for other failures of the disk.
+    With ``sync=False``, commits survive a process crash but not a power loss. Raises
+    CorruptionError if the file is missing, empty or not an LMDB file, and StorageError for other
+    disk failures.
     """
     file = directory / DATA_FILE
     try:
@@ -416,7 +417,7 @@ def open_environment(
     except OSError as error:
         raise StorageError(f"{file}: {error.strerror}") from error
     if size < _META_PAGES * 4096:
-        # LMDB would take it for a new file: in a directory that had one, that is lost data.
+        # LMDB would initialise an empty file again, which would hide the loss of data.
         raise CorruptionError(f"{file}: truncated: {size} bytes is below the minimum of two pages")
     try:
         env = _open(directory, sync=sync, readonly=False, map_bytes=map_bytes)
@@ -432,7 +433,7 @@ def open_environment(
 
 
 def open_reader(directory: Path, *, live: bool) -> LmdbEnvironment:
-    """Open an environment only to read it. ``live``: another process uses it. Raises
+    """Open an environment read-only. ``live`` means that another process is using it. Raises
     CorruptionError, StorageError."""
     file = directory / DATA_FILE
     if not file.exists():
@@ -445,7 +446,7 @@ def open_reader(directory: Path, *, live: bool) -> LmdbEnvironment:
         raise StorageError(f"{file}: cannot open: {error}") from error
     try:
         if live:
-            env.reader_check()  # a reader that was killed would pin its pages for good
+            env.reader_check()  # A killed reader would pin its pages forever.
         return LmdbEnvironment(env, file)
     except BaseException:
         env.close()
@@ -453,7 +454,7 @@ def open_reader(directory: Path, *, live: bool) -> LmdbEnvironment:
 
 
 def damage_of(error: BaseException) -> CorruptionError | None:
-    """What ``error`` says about a file, if it says that a file is damaged."""
+    """Convert ``error`` to a CorruptionError, or return None if it does not indicate corruption."""
     if isinstance(error, CorruptionError):
         return error
     if isinstance(error, struct.error):
@@ -462,8 +463,8 @@ def damage_of(error: BaseException) -> CorruptionError | None:
 
 
 def open_image(file: Path) -> LmdbEnvironment:
-    """Open a file that nobody writes (a snapshot), read-only and without a lock file. Check its
-    structure first. Raises CorruptionError."""
+    """Open a snapshot's image read-only and without a lock file. The caller must check its page
+    structure first, because LMDB can abort on a corrupt file. Raises CorruptionError."""
     try:
         env = _open(file, sync=True, readonly=True, map_bytes=MAP_BYTES, lock=False, subdir=False)
     except lmdb.Error as error:

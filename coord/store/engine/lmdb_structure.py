@@ -24,9 +24,11 @@ _verify: Final[Callable[[str], list[str]]] = lmdb.verify.verify
 
 
 def structural_problems(file: Path) -> list[str]:
-    """What is wrong with an LMDB file's pages, found without handing it to LMDB (which may abort
-    the process on damage). Reads every page in Python: for child processes. Raises
-    CorruptionError if it is no LMDB file at all, and StorageError if resources are short."""
+    """List the problems in an LMDB file's pages without using LMDB, which can abort on corruption.
+
+    This reads every page in Python, so call it only in a child process. Raises CorruptionError if
+    the file is not an LMDB file, and StorageError if descriptors or memory run out.
+    """
     try:
         problems = _verify(str(file))
     except (lmdb.verify.VerifyError, OSError) as error:

@@ -19,12 +19,15 @@ from coord.store.engine.kv import KEY_BYTES_MAX, ReadTxn, Table
 
 _LEAF_RECORDS_MAX: Final = 128
 _RECORD_OVERHEAD_BYTES: Final = 16
-"""What a record costs besides key and value, roughly as in LMDB (node header, pointer, slack)."""
+"""Roughly LMDB's overhead for each record: the node header, a pointer and unused space."""
 
 
 class _Leaf:
-    """Up to 128 records. Invariant: ``keys`` is sorted and holds exactly the keys of ``values``;
-    never changed once the transaction ``owner`` has committed."""
+    """Up to 128 records.
+
+    Invariant: ``keys`` is sorted and holds exactly the keys of ``values``. A leaf never changes
+    after the transaction ``owner`` has committed.
+    """
 
     __slots__ = ("keys", "owner", "values")
 
@@ -136,11 +139,11 @@ def _empty() -> _Tree:
 
 
 Image = Mapping[str, _Tree]
-"""A whole committed state: shared, never changed."""
+"""A complete committed state. It is shared, so it must not be modified."""
 
 
 def pack_image(image: Image) -> bytes:
-    """The image as bytes: what a file of the LMDB twin is to that one."""
+    """Serialise an image. The result is this engine's equivalent of an LMDB file."""
     packed: bytes = msgpack.packb(
         {name: list(image[name].scan(b"", None)) for name in sorted(image)}
     )
@@ -162,7 +165,7 @@ def unpack_image(data: bytes) -> Image:
 
 
 class MemoryReadTxn:
-    """A reader: one root."""
+    """A read transaction, which holds a reference to one image."""
 
     __slots__ = ("_root",)
 
@@ -174,7 +177,6 @@ class MemoryReadTxn:
         return self._root.get(cast("str", db)) or _empty()
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
-        """The value of ``key``, or None."""
         del default
         _check_key(key)
         return self._tree(db).get(key)
@@ -182,35 +184,28 @@ class MemoryReadTxn:
     def scan(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Records with start <= key < stop, ascending."""
         return self._tree(db).scan(start, stop)
 
     def scan_back(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Records with start <= key < stop, descending."""
         return self._tree(db).scan_back(start, stop)
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
-        """Keys with start <= key < stop, ascending."""
         return (key for key, _ in self.scan(db, start, stop))
 
     def count(self, db: Table) -> int:
-        """Number of records in the table."""
         return self._tree(db).count
 
     def close(self) -> None:
-        """End the transaction."""
         self._root = None
 
     @property
     def root(self) -> Image:
-        """The state it sees."""
         assert self._root is not None, "the transaction has ended"
         return self._root
 
     def move_to(self, root: Image) -> None:
-        """Read another state from now on."""
         self._root = root
 
     def __enter__(self) -> Self:
@@ -226,7 +221,7 @@ class MemoryReadTxn:
 
 
 class MemoryWriteTxn(MemoryReadTxn):
-    """The writer: a private root whose touched leaves are its own copies."""
+    """The write transaction. It copies each table and leaf before changing it."""
 
     __slots__ = ("_drafts", "_env")
 
@@ -251,17 +246,15 @@ class MemoryWriteTxn(MemoryReadTxn):
     def scan(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """As a reader's, over the draft: the scan notices when it is written to."""
+        """Scan the draft, so that a write to the table during the scan fails an assertion."""
         return self._draft(db).scan(start, stop)
 
     def scan_back(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """As a reader's, over the draft."""
         return self._draft(db).scan_back(start, stop)
 
     def put(self, key: bytes, value: bytes, *, db: Table) -> object:
-        """Store ``value`` under ``key``."""
         _check_key(key)
         assert isinstance(value, bytes), f"value is {type(value).__name__}, not bytes"
         self._env.before_put(key, value)
@@ -269,12 +262,10 @@ class MemoryWriteTxn(MemoryReadTxn):
         return True
 
     def delete(self, key: bytes, *, db: Table) -> bool:
-        """Remove ``key``; False if there was none."""
         _check_key(key)
         return self._draft(db).delete(key, self)
 
     def discard(self, key: bytes, *, db: Table) -> None:
-        """Remove ``key``, if there is one."""
         self.delete(key, db=db)
 
     def commit(self) -> None:
@@ -285,7 +276,6 @@ class MemoryWriteTxn(MemoryReadTxn):
         self._env.publish(root)
 
     def abort(self) -> None:
-        """Drop the changes."""
         if self._root is not None:
             self._end()
             self._env.publish(None)
@@ -305,11 +295,11 @@ def _check_key(key: bytes) -> None:
 
 
 class MemoryEnvironment:
-    """Tables in memory, with what a disk would still hold after the power fails.
+    """Tables in memory that track which state would survive a power loss.
 
-    ``sync=True``: a commit is durable when it returns, as in LMDB's default mode.
-    ``sync=False``: commits wait for ``sync()``; with ``keep_pending`` each is remembered, so that
-    a crash may keep any prefix of them.
+    With ``sync=True``, a commit is durable when it returns, as in LMDB's default mode. Otherwise
+    commits become durable in ``sync()``. ``keep_pending`` retains each unsynced commit, so that a
+    simulated crash can keep any prefix of them.
 
     Invariant: durable ≤ pending[0] ≤ … ≤ pending[-1] = committed, in commit order.
     """
@@ -332,22 +322,20 @@ class MemoryEnvironment:
         self.was_synced = False
         """``sync`` was called at least once."""
         self.commit_error: BaseException | None = None
-        """Raised, once, by the next commit: an injected disk fault. A StorageError is raised by
-        every commit until it is taken away."""
+        """An injected disk fault. A StorageError fails every commit until it is cleared. Any other
+        error fails only the next commit."""
         self.failed_commit_stays = False
-        """The commit that fails is on the disk nevertheless: nobody can tell after an error."""
+        """Whether a commit that fails once takes effect anyway, as it can on a real disk."""
         self.put_error: BaseException | None = None
-        """Raised, once, by the next put: an injected full map."""
+        """An injected fault, such as a full map, that fails only the next put."""
 
     @classmethod
     def from_image(
         cls, image: Image, *, sync: bool = True, keep_pending: bool = False
     ) -> MemoryEnvironment:
-        """An environment that starts from what another one held."""
         return cls(image, sync=sync, keep_pending=keep_pending)
 
     def table(self, name: str) -> Table:
-        """Handle of a table, made if missing."""
         if name not in self._committed:
             assert not self._writing, "open tables before the write transaction"
             self._committed = {**self._committed, name: _empty()}
@@ -356,25 +344,21 @@ class MemoryEnvironment:
         return cast("Table", name)
 
     def read(self) -> ReadTxn:
-        """Begin reading the newest committed state."""
         assert not self._closed, "the environment is closed"
         return MemoryReadTxn(self._committed)
 
     def write(self) -> MemoryWriteTxn:
-        """Begin the write transaction; a second one is a mistake of the caller."""
         assert not self._closed, "the environment is closed"
         assert not self._writing, "two write transactions at once"
         self._writing = True
         return MemoryWriteTxn(self, self._committed)
 
     def refresh(self, txn: ReadTxn) -> ReadTxn:
-        """Move a reader to the newest committed state."""
         assert isinstance(txn, MemoryReadTxn)
         txn.move_to(self._committed)
         return txn
 
     def sync(self) -> None:
-        """Make every commit so far durable."""
         self._durable = self._committed
         self.was_synced = True
         self._pending.clear()
@@ -384,11 +368,10 @@ class MemoryEnvironment:
         return sum(tree.size for tree in self._committed.values())
 
     def close(self) -> None:
-        """No transaction may begin from now on."""
         self._closed = True
 
     def image(self) -> Image:
-        """The newest committed state: what survives the end of the process."""
+        """The newest committed state, which survives a process crash."""
         return self._committed
 
     def image_of(self, txn: ReadTxn) -> Image:
@@ -397,7 +380,7 @@ class MemoryEnvironment:
         return txn.root
 
     def durable_image(self) -> Image:
-        """The newest synced state: what certainly survives the loss of power."""
+        """The newest synced state, which survives a power loss."""
         return self._durable
 
     def pending_images(self) -> list[Image]:
@@ -405,7 +388,7 @@ class MemoryEnvironment:
         return list(self._pending)
 
     def publish(self, root: Image | None) -> None:
-        """End the write transaction; None: it was aborted. For MemoryWriteTxn."""
+        """Commit ``root`` for MemoryWriteTxn, or abort the transaction if ``root`` is None."""
         self._writing = False
         if root is None:
             return
@@ -425,7 +408,7 @@ class MemoryEnvironment:
             raise StorageError(f"commit failed: {error}") from error
 
     def before_put(self, key: bytes, value: bytes) -> None:
-        """Hook of MemoryWriteTxn.put: raises the injected fault, once."""
+        """Raise and clear ``put_error``, if it is set."""
         del key, value
         if self.put_error is not None:
             error, self.put_error = self.put_error, None

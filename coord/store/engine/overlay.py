@@ -1,4 +1,4 @@
-"""Committed changes that lie over the records of a table until they are flushed.
+"""Holds a table's committed changes in memory, over its stored records, until they are flushed.
 
 A scan costs about as much as the records that it returns, however large the overlay is. Replaced
 records are looked up as the scan meets them, so only new keys have to be kept in order.
@@ -20,13 +20,13 @@ Scan = Callable[[bytes, bytes | None], Rows]
 """Yields the records with start <= key < stop."""
 
 GAP_KEYS_MIN: Final = 4
-"""Reading fewer records is as fast as a seek."""
+"""The shortest gap worth skipping. Reading fewer records is as fast as a seek."""
 STEP_KEYS: Final = 512
 _CLOSE_FACTOR: Final = 16
 
 
 class Overlay:
-    """The changes to one table. "Below" means the table without them."""
+    """The changes to one table. "Below" refers to the table without these changes."""
 
     __slots__ = ("created", "gaps", "hidden", "records", "size")
 
@@ -37,9 +37,10 @@ class Overlay:
         self.hidden: set[bytes] = set()
         """Keys below that were deleted. They may have been created again since."""
         self.created: list[bytes] = []
-        """In order, the keys that have a record here and are missing or hidden below."""
+        """The sorted keys that have a record in the overlay and are missing or hidden below."""
         self.gaps: list[tuple[bytes, bytes]] = []
-        """In order, some ranges in which every key below is hidden. Scans skip them."""
+        """Sorted ranges in which every key below is hidden, so that scans can skip them. The list
+        need not be complete."""
 
     def copy(self) -> Overlay:
         """An overlay that later changes to this one do not affect."""
@@ -49,7 +50,8 @@ class Overlay:
         return copied
 
     def add(self, changes: Layer, created: list[bytes], deleted: list[bytes]) -> None:
-        """Take over ``changes``, which create and delete those keys and replace the others."""
+        """Merge ``changes`` into the overlay. ``created`` and ``deleted`` list the keys that they
+        create and delete. All other changes replace existing records."""
         records, size = self.records, self.size
         for key, record in changes.items():
             if key in records:
@@ -60,7 +62,8 @@ class Overlay:
         if created:
             _insert(self.created, sorted(created))
         if deleted:
-            # Locks and queues would otherwise fill their parent's range with deletions.
+            # A key that was created and deleted within the overlay leaves no deletion marker. Locks
+            # and queues would otherwise fill their parent's range with markers.
             transient = _remove(self.created, sorted(deleted)) - self.hidden
             for key in transient:
                 del records[key]
@@ -75,12 +78,13 @@ class Overlay:
         return self._merge(rows, low, high, 1)
 
     def scan_back(self, below: Scan, start: bytes, stop: bytes | None) -> Rows:
-        """The same, descending. ``below`` must descend too."""
+        """Like ``scan``, but descending. ``below`` must descend too."""
         low, high = self._created_within(start, stop)
         return self._merge(below(start, stop), high - 1, low - 1, -1)
 
     def find_gaps(self, below: Scan) -> Steps[None]:
-        """Without gaps, each listing of an emptied directory reads all its former children."""
+        """Compute ``gaps`` in steps. Without them, each listing of an emptied znode would read all
+        its former children."""
         keys: list[bytes] = yield from sorted_in_steps(
             [key for key, record in self.records.items() if record is None]
         )
@@ -129,7 +133,8 @@ class Overlay:
 
 
 def _end_of_match(rows: Rows, keys: list[bytes], at: int) -> int:
-    """The first position from ``at`` on where ``keys`` differ from the rows, or a step's end."""
+    """The first position from ``at`` on where ``keys`` and ``rows`` differ. At most STEP_KEYS keys
+    are compared."""
     limit = min(len(keys), at + STEP_KEYS)
     for key, _ in rows:
         if at == limit or key != keys[at]:
@@ -139,7 +144,8 @@ def _end_of_match(rows: Rows, keys: list[bytes], at: int) -> int:
 
 
 def _insert(keys: list[bytes], new: list[bytes]) -> None:
-    """Both lists are sorted. Keys that are close together, as is common, move the rest once."""
+    """Insert ``new`` into ``keys``. Both are sorted. In the common case that the new keys are close
+    together, one slice assignment moves the rest of the list only once."""
     at, end = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
     if end - at <= _CLOSE_FACTOR * len(new):
         keys[at:end] = sorted(keys[at:end] + new)

@@ -14,19 +14,19 @@ from coord.model.errors import CoordError
 
 T = TypeVar("T")
 Post = Callable[[Callable[[], None]], object]
-"""Runs a call on the loop's thread soon; callable from any thread."""
+"""Schedules a call on the event loop. Any thread may use it."""
 
 
 class Worker(Protocol):
-    """Runs jobs off the loop."""
+    """Runs jobs outside the event loop."""
 
     def run(self, job: Callable[[], T], on_done: Callable[[T | CoordError], None]) -> None:
-        """Run ``job``; ``on_done`` gets its result or its error on the loop. Anything else than a
-        CoordError is a fault of the program and is raised there."""
+        """Run ``job``, then call ``on_done`` on the event loop with its result or CoordError. Any
+        other exception is a bug, and is raised on the event loop."""
         ...
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait for the running job; False if it still runs."""
+        """Wait for the current job. Returns False if it is still running at the timeout."""
         ...
 
 
@@ -39,32 +39,30 @@ def outcome_of(job: Callable[[], T]) -> T | BaseException:
 
 
 def deliver(outcome: T | BaseException, on_done: Callable[[T | CoordError], None]) -> None:
-    """Hand over a result or an expected error; raise any other."""
+    """Pass a result or CoordError to ``on_done``, and raise any other exception."""
     if isinstance(outcome, BaseException) and not isinstance(outcome, CoordError):
         raise outcome
     on_done(outcome)
 
 
 class ThreadWorker:
-    """A thread per job: jobs are rare and long."""
+    """Starts a thread for each job, since jobs are rare and long."""
 
     def __init__(self, post: Post) -> None:
         self._post = post
         self._thread: Thread | None = None
 
     def run(self, job: Callable[[], T], on_done: Callable[[T | CoordError], None]) -> None:
-        """Start the job's thread."""
 
         def work() -> None:
             outcome = outcome_of(job)
             self._post(lambda: deliver(outcome, on_done))
 
-        # A daemon: a copy of many gigabytes must not hold up the end of the process.
+        # The thread is a daemon so that a large copy does not delay the process's exit.
         self._thread = Thread(target=work, name="store-worker", daemon=True)
         self._thread.start()
 
     def wait(self, timeout_s: float) -> bool:
-        """Wait for the newest job."""
         if self._thread is None:
             return True
         self._thread.join(timeout_s)
@@ -72,17 +70,15 @@ class ThreadWorker:
 
 
 class InlineWorker:
-    """Runs the job at once; only the answer comes later."""
+    """Runs each job immediately, and posts its outcome to the event loop."""
 
     def __init__(self, post: Post) -> None:
         self._post = post
 
     def run(self, job: Callable[[], T], on_done: Callable[[T | CoordError], None]) -> None:
-        """Run the job now and post its outcome."""
         outcome = outcome_of(job)
         self._post(lambda: deliver(outcome, on_done))
 
     def wait(self, timeout_s: float) -> bool:
-        """Nothing ever runs between calls."""
         del timeout_s
         return True

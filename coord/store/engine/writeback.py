@@ -23,7 +23,8 @@ _POLL_S: Final = 0.005
 
 
 class Writeback:
-    """Tracks what commits have written to one file. It is only a hint, so it never raises."""
+    """Tracks what commits have written to one file. Writeback is only an optimisation, so no method
+    raises."""
 
     def __init__(self, file: Path) -> None:
         self.expected_bytes = 0
@@ -35,17 +36,18 @@ class Writeback:
         self._is_following = False
         self._committed_size = self._sent_size = self._size()
         self._reused_bytes = 0
-        """Written to free pages. Those can be anywhere, so the whole file has to be covered."""
+        """Bytes written to reused pages. These can be anywhere, so their writeback covers the whole
+        file."""
 
     def before_commit(self) -> None:
-        """Follow the growth of the file if the commit will be long."""
+        """If the commit will be long, write back the file's new pages while it runs."""
         if self.expected_bytes >= LONG_COMMIT_BYTES:
             with self._lock:
                 self._is_following = True
                 self._start()
 
     def after_commit(self) -> None:
-        """Write back what has collected, if it is enough. Also call this if the commit failed."""
+        """Start writeback if enough bytes have accumulated. Call this after a failed commit too."""
         size = self._size()
         with self._lock:
             self._reused_bytes += max(0, self.expected_bytes - (size - self._committed_size))
@@ -55,8 +57,8 @@ class Writeback:
                 self._start()
 
     def is_busy(self) -> bool:
-        """Whether earlier commits are still on their way to the disk. False once that has taken
-        WRITEBACK_WAIT_S, because a large file can take much longer."""
+        """Whether earlier commits are still being written back. This becomes False after
+        WRITEBACK_WAIT_S, because a large file can take much longer than callers should wait."""
         return self._thread is not None and time.monotonic() < self._due_s
 
     def _size(self) -> int:
@@ -81,7 +83,8 @@ class Writeback:
                 time.sleep(_POLL_S)  # A commit is one C call, so it cannot signal its progress.
 
     def _next_span(self) -> range | None:
-        """The bytes to write next, which can be none during a commit. None ends the thread."""
+        """The byte range to write back next. An empty range makes the thread wait for a running
+        commit, and None ends the thread."""
         size = self._size()
         with self._lock:
             start, end = self._sent_size, max(size, self._committed_size)
