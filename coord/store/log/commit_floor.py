@@ -1,11 +1,12 @@
 """Records the newest durable commit in a separate file, to detect a rollback.
 
-If the disk loses the write of LMDB's newer meta page, LMDB silently opens an older commit. Votes or
-acknowledged entries are then missing although every checksum is valid. This file holds the commit's
-number and checksum (``commit_checksum``) for comparison.
+If the disk loses the newest redo record or the write of LMDB's newer meta page, the log silently
+opens at an older commit. Votes or acknowledged entries are then missing although every checksum is
+valid. This file holds the commit's number and checksum, and startup refuses a log that ends before
+that number.
 
-It is memory-mapped and never synced, so an update costs only a memory write. It survives a process
-crash. After a power loss it may name an older commit, which is not an error.
+The file is memory-mapped and never synced, so an update costs only a memory write. It survives a
+process crash. After a power loss it may name an older commit, which is not an error.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _SIZE: Final = _BODY.size + _SUM.size
 
 
 class CommitFloor:
-    """The file, mapped. Without space or permission for it, it remembers nothing.
+    """The memory-mapped file. If it cannot be created or mapped, updates are not stored.
 
     Invariant: ``number`` is at most the number of the newest durable commit.
     """
@@ -33,9 +34,9 @@ class CommitFloor:
     def __init__(self, directory: Path, *, read_only: bool = False) -> None:
         self._map: mmap.mmap | None = None
         self.number = 0
-        """Of the newest commit that is known to have been durable; 0: none is."""
+        """The number of the newest commit known to be durable, or 0 if none is known."""
         self.commit_checksum = 0
-        """What its owner said of it."""
+        """The ``Environment.commit_checksum`` of that commit."""
         with suppress(OSError, ValueError):
             path = directory / FLOOR_FILE
             self._decode(path.read_bytes()[:_SIZE] if read_only else self._open(path))
@@ -45,7 +46,8 @@ class CommitFloor:
         try:
             found = os.pread(fd, _SIZE, 0)
             if len(found) < _SIZE:
-                # Written, not lengthened: storing into a hole of a full disk ends the process.
+                # Write real bytes, because a store into a mapped hole raises SIGBUS if the disk is
+                # full.
                 os.pwrite(fd, bytes(_SIZE), 0)
             self._map = mmap.mmap(fd, _SIZE)
         finally:
@@ -59,14 +61,14 @@ class CommitFloor:
                 self.number, self.commit_checksum = _BODY.unpack(body)
 
     def reached(self, number: int, commit_checksum: int) -> None:
-        """This commit is durable."""
+        """Record a commit, which must already be durable."""
         self.number, self.commit_checksum = number, commit_checksum
         if self._map is not None:
             body = _BODY.pack(number, commit_checksum)
             self._map[:] = body + _SUM.pack(crc32(body))
 
     def close(self) -> None:
-        """Let go of the file. Idempotent."""
+        """Unmap the file. Idempotent."""
         if self._map is not None:
             self._map.close()
             self._map = None

@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 
 Watch = Callable[[int, Callable[[], None]], object]
-"""Calls something whenever a descriptor is readable."""
+"""Registers a callback that runs whenever a descriptor is readable."""
 
 
 class _Writing:
-    """A transaction on its way."""
+    """A transaction in flight."""
 
     __slots__ = ("began_ns", "begun", "dones", "error", "staged", "thread")
 
@@ -40,16 +40,16 @@ class _Writing:
         self.dones = dones
         self.began_ns = perf_counter_ns()
         self.thread: Thread | None = None
-        """Writes it, if the kernel does not."""
+        """The thread that writes the record, or None if direct I/O is used."""
         self.error: BaseException | None = None
-        """Set before its end is told."""
+        """The write's error, which is set before its completion is handled."""
 
 
 class DirectLogWriter(MeasuredLogWriter):
-    """``LogWriter`` of a log in a redo environment. All calls come from the loop.
+    """The ``LogWriter`` for a log in a ``RedoEnvironment``. Only the event loop may call it.
 
-    Invariant: while something is on its way, ``_writing`` says what; whoever ends it begins what
-    has gathered.
+    Invariant: ``_writing`` is the one transaction in flight, if any. The code that finishes it also
+    starts or schedules the next one, so queued writes never stall.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class DirectLogWriter(MeasuredLogWriter):
         post: Post,
         watch: Watch,
     ) -> None:
-        """Raises OSError where there is no asynchronous direct I/O."""
+        """Raises OSError if asynchronous direct I/O is not available."""
         super().__init__()
         assert env.file is not None, "the environment is open for writing"
         self._log = log
@@ -68,7 +68,7 @@ class DirectLogWriter(MeasuredLogWriter):
         self._post = post
         self._queue: list[LogWrite] = []
         self._dones: list[OnDone] = []
-        """One for each write in ``_queue``."""
+        """The callback of each write in ``_queue``."""
         self._writing: _Writing | None = None
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
@@ -77,7 +77,8 @@ class DirectLogWriter(MeasuredLogWriter):
         log.wait_for_writer = self._wait
 
     def _try(self) -> None:
-        """Some file systems refuse only the write. Where the next record goes nothing is lost."""
+        """Make a test write, because some file systems accept O_DIRECT but refuse the write. It
+        goes to the position of the next record, which holds nothing that is needed."""
         if self._file.room:
             self._disk.write(bytes(ALIGNMENT), self._file.position)
             self._disk.wait()
@@ -87,14 +88,12 @@ class DirectLogWriter(MeasuredLogWriter):
                 raise refusal
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
-        """Queue a write for the next transaction."""
         assert not self._is_closed, "the log writer is closed"
         self._queue.append(write)
         self._dones.append(on_done)
         self._begin_next()
 
     def close(self) -> None:
-        """Write what is queued, then stop. Completions may still be posted."""
         if not self._is_closed:
             self._is_closed = True
             while self._writing is not None or self._queue:
@@ -103,7 +102,8 @@ class DirectLogWriter(MeasuredLogWriter):
             self._disk.close()
 
     def _begin_next(self) -> None:
-        """With everything that has gathered; and if nothing has, go on deleting what was cut."""
+        """Unless a transaction is in flight, start one for the queued writes or to delete compacted
+        records."""
         if self._writing is not None:
             return
         if self._queue or (self._log.has_backlog and not self._is_closed):
@@ -119,7 +119,7 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         try:
             staged = self._env.stage(cast("RedoWriter", begun.txn).changes)
-        except BaseException as error:  # noqa: BLE001 - perhaps of the thread that fills LMDB
+        except BaseException as error:  # noqa: BLE001 - may come from the checkpoint thread
             self._post(partial(_report, dones, self._log.finish(begun, error)))
             return
         writing = self._writing = _Writing(begun, staged, dones)
@@ -134,17 +134,18 @@ class DirectLogWriter(MeasuredLogWriter):
             self._post(partial(self._on_end, writing))
 
     def _persist(self, writing: _Writing) -> None:
-        """In a thread: LMDB has to take half of the file first."""
+        """Commit a record that does not fit in the current half. This runs on a thread, because it
+        may have to wait for a checkpoint."""
         try:
             self._env.persist(writing.staged)
         except BaseException as error:  # noqa: BLE001 - handed to the loop
             writing.error = error
         self._post(partial(self._on_end, writing))
 
-    # --- ends -----------------------------------------------------------------------------------
+    # --- completion -------------------------------------------------------------------------------
 
     def _on_event(self) -> None:
-        """The kernel has ended a write, unless ``_wait`` has heard of it already."""
+        """Handle the completion of a direct write, unless ``_wait`` has already consumed it."""
         if self._disk.is_over():
             assert self._writing is not None, "somebody waits for it"
             self._take_result(self._writing)
@@ -159,7 +160,8 @@ class DirectLogWriter(MeasuredLogWriter):
             writing.error = error
 
     def _on_end(self, writing: _Writing) -> None:
-        """Let the disk go on, then report."""
+        """Finish a transaction, unless ``_wait`` already has. The next one starts before the
+        callbacks run, to keep the disk busy."""
         if self._writing is writing:
             failure = self._finish(writing)
             self._begin_next()
@@ -177,7 +179,8 @@ class DirectLogWriter(MeasuredLogWriter):
         return self._log.finish(writing.begun, error)
 
     def _wait(self) -> None:
-        """End what is on its way here and now; its report follows when the loop runs."""
+        """Block until the transaction in flight completes, and finish it. Its callbacks run later,
+        on the event loop."""
         writing = self._writing
         if writing is None:
             return
@@ -191,8 +194,8 @@ class DirectLogWriter(MeasuredLogWriter):
 
 
 def writer_of(log: RaftLog, post: Post, watch: Watch, *, direct: bool) -> MeasuredLogWriter:
-    """A direct writer if that is wanted and to be had, else a thread. ``post`` and ``watch`` are
-    the loop's ``call_soon_threadsafe`` and ``add_reader``."""
+    """Create a direct writer if ``direct`` is set and the system supports it, or else a thread
+    writer. ``post`` and ``watch`` are the loop's ``call_soon_threadsafe`` and ``add_reader``."""
     env = log.env
     if direct and isinstance(env, RedoEnvironment) and _is_suitable(env):
         with suppress(OSError):

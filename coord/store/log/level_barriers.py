@@ -15,7 +15,7 @@ _BARRIERS: Final = {
     for level in range(FEATURE_LEVEL + 1)
     if (barrier := commands.level_barrier(level))
 }
-"""By the command that each precedes."""
+"""Maps each command that raises the feature level to the barrier that must precede it."""
 
 
 def lacks_barrier(log: RaftLog, first: int, last: int) -> bool:

@@ -16,10 +16,11 @@ _new: Final = tuple.__new__
 
 
 class LogExtent(NamedTuple):
-    """The log's extent as of one commit.
+    """The log's extent as of one commit. ``marker`` is the compaction point.
 
-    Invariants: first = (marker.index or 0) + 1; first − 1 ≤ last; ``terms`` holds (first index of
-    a term, term), ascending in both, and its first item is not above ``first`` unless empty.
+    Invariants: ``first`` is the index after the marker, or 1 without one, and first − 1 ≤ last.
+    ``terms`` holds (first index of a term, term), ascending in both. If it is not empty, its first
+    index is at most ``first``.
     """
 
     first: Index
@@ -27,7 +28,8 @@ class LogExtent(NamedTuple):
     terms: tuple[tuple[Index, Term], ...]
     marker: SnapshotMeta | None
     tail: bytes = b""
-    """Start of the record of the last run, its checksum included; empty without one."""
+    """The first TAIL_BYTES of the last entry batch's record, or empty if there is none. The commit
+    checksum covers them."""
 
     def term(self, index: Index) -> Term | None:
         """Term of an entry or of the marker; None outside the log."""
@@ -39,7 +41,7 @@ class LogExtent(NamedTuple):
         return self.terms[at - 1][1]
 
     def appended(self, entries: LogSlice, tail: bytes) -> LogExtent:
-        """With ``entries`` at its end; ``tail`` begins the record of its last piece."""
+        """The extent after appending ``entries``. ``tail`` is the start of their last record."""
         last, terms = entries.last, self.terms
         if not terms or terms[-1][1] != entries.term:
             assert not terms or terms[-1][1] < entries.term, "the term of entries decreases"
@@ -47,13 +49,13 @@ class LogExtent(NamedTuple):
         return _new(LogExtent, (self.first, last, terms, self.marker, tail))
 
     def truncated(self, index: Index) -> LogExtent:
-        """Without ``index`` and what follows it; something is appended at once, or nothing is
-        left."""
+        """The extent without the entries from ``index`` on. It has no ``tail``, so the caller must
+        append entries next or discard the whole log."""
         kept = tuple(item for item in self.terms if item[0] < index)
         return LogExtent(self.first, Index(index - 1), kept, self.marker)
 
     def compacted(self, marker: SnapshotMeta) -> LogExtent:
-        """Beginning after ``marker``."""
+        """The extent of the log that starts after ``marker``."""
         at = bisect_right(self.terms, marker.index + 1, key=_first_of)
         terms = self.terms[max(at - 1, 0) :]
         tail = self.tail if self.last > marker.index else b""
@@ -61,7 +63,7 @@ class LogExtent(NamedTuple):
 
 
 TAIL_BYTES = 12
-"""Of a run's record: its checksum and its term."""
+"""The size of the checksum and term at the start of an entry batch's record."""
 
 
 def _first_of(item: tuple[Index, Term]) -> Index:
@@ -71,11 +73,11 @@ def _first_of(item: tuple[Index, Term]) -> Index:
 def read_extent(
     name: str, txn: ReadTxn, table: Table, marker: SnapshotMeta | None
 ) -> tuple[LogExtent, list[Index]]:
-    """Read the whole log: every record's checksum, that no entry is missing, and that the terms
-    do not decrease. A member votes and acknowledges by what its log holds, so it looks before it
-    speaks. With the extent comes the first entry of each record.
+    """Read and verify the whole log. Returns its extent and the first index of each record.
 
-    Raises CorruptionError naming the file, ``name``, and the entry.
+    Every checksum must be valid, no entry may be missing, and terms must not decrease. A server
+    grants votes and acknowledges entries on the basis of its log, so it verifies the log before it
+    takes part in Raft. Raises CorruptionError, which names the file (``name``) and the entry.
     """
     first = Index(marker.index + 1 if marker is not None else 1)
     last = Index(first - 1)
@@ -90,7 +92,7 @@ def read_extent(
                 f"{name}: table log, entry {begin}: found by a scan but not by its key"
             )
         if end < first:
-            continue  # behind the marker: nobody reads it
+            continue  # The record is compacted and is never read again.
         if begin > last + 1:
             raise CorruptionError(f"{name}: table log, entry {last + 1}: missing")
         if begin <= last and begin >= first:
@@ -120,19 +122,20 @@ class LogStarts:
     def __init__(self, starts: Iterable[Index], first: Index) -> None:
         self._starts = array("Q", starts)
         self._gone = 0
-        """So many at the front were taken out; they are dropped when they are half of all."""
+        """The number of leading items already taken. They are removed from the array once they make
+        up more than half of it."""
         self._first = first
         self.has_obsolete = self._find_obsolete()
         """Whether there is an obsolete record."""
 
     def append(self, start: Index) -> None:
-        """A record was added behind all others."""
+        """Add a record at the end of the log."""
         self._starts.append(start)
         if start <= self._first:
             self.has_obsolete = self._find_obsolete()
 
     def truncate(self, index: Index) -> None:
-        """Records that begin at ``index`` or later are gone."""
+        """Remove the records that begin at ``index`` or later."""
         del self._starts[bisect_left(self._starts, index, self._gone) :]
         self.has_obsolete = self._find_obsolete()
 
@@ -142,12 +145,13 @@ class LogStarts:
         self.has_obsolete = self._find_obsolete()
 
     def _find_obsolete(self) -> bool:
-        """A record ends where the next one begins, so the last one stays."""
+        """A record is obsolete if its successor begins at or before the log's start. The last
+        record has no successor, so it is never obsolete."""
         following = self._gone + 1
         return following < len(self._starts) and self._starts[following] <= self._first
 
     def take_obsolete(self, most: int) -> array[int]:
-        """Take out the oldest, at most ``most``."""
+        """Remove the oldest obsolete records, up to ``most``, and return their first indexes."""
         begin = self._gone
         end = max(begin, bisect_right(self._starts, self._first, begin) - 1)
         self._gone = min(end, begin + most)
@@ -182,8 +186,8 @@ class LogVolume:
             self._total, self._last = size, last
 
     def add(self, last: Index, size: int) -> None:
-        """A run of ``size`` bytes ending at ``last`` was written. After a truncation the bytes
-        of what was dropped still count: they were written, and a snapshot ends that."""
+        """Count a written entry batch of ``size`` bytes that ends at ``last``. Truncated entries
+        still count, until a snapshot covers them."""
         while len(self._samples) > 1 and self._samples[-1][0] >= last:
             self._samples.pop()
         self._total += size
@@ -192,7 +196,7 @@ class LogVolume:
             self._samples.append((last, self._total))
 
     def compact(self, first: Index, last: Index) -> None:
-        """The log now starts at ``first`` (and was replaced as a whole if it starts anew)."""
+        """Move the log's start to ``first``. If ``last`` is lower, the log is empty."""
         if last < first:
             self._samples, self._last = [(last, self._total)], last
             return
@@ -202,7 +206,7 @@ class LogVolume:
 
     @property
     def total(self) -> int:
-        """Bytes written so far, and what was there at start."""
+        """The size of the log at startup plus all bytes written since."""
         return self._total
 
     def bytes_after(self, index: Index) -> int:

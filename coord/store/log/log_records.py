@@ -2,7 +2,7 @@
 
 A batch is one record. Its key is the first index (u64, big-endian) and its value is
 ``crc32 ‖ term ‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read
-checks this CRC. It covers the key too, to detect data read from the wrong place.
+checks this CRC. It covers the key too, to detect data read from the wrong location.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from coord.raft.types import (
 )
 
 STORED_SLICE_BYTES_MAX: Final = 1 << 20
-"""Longer runs are split: a truncation or a lookup then rewrites or decodes a bounded piece."""
+"""Larger entry batches are split, to bound what a truncation rewrites and a lookup decodes."""
 
 _KEY: Final = struct.Struct(">Q")
 _CRC: Final = struct.Struct(">I")
@@ -44,19 +44,18 @@ _pack: Final[Callable[[Any], bytes]] = msgpack.Packer().pack
 
 
 def index_of(key: bytes) -> Index:
-    """The index a record key stands for."""
     return Index(_KEY.unpack(key)[0])
 
 
 def encode_slice(entries: LogSlice) -> tuple[bytes, bytes]:
-    """Key and value of a run. Hot path: one pack and one checksum per run."""
+    """The key and value of an entry batch. This hot path packs and checksums once per batch."""
     key = key_of(entries.first)
     body = _HEAD.pack(entries.term, entries.kind, len(entries.payloads)) + _pack(entries.payloads)
     return key, _CRC.pack(crc32(body, crc32(key))) + body
 
 
 def decode_slice(name: str, key: bytes, value: bytes) -> LogSlice:
-    """Inverse of ``encode_slice``. Raises CorruptionError naming the file, ``name``."""
+    """Inverse of ``encode_slice``. Raises CorruptionError, which names the file ``name``."""
     _check_slice(name, key, value)
     term, kind, count = _HEAD.unpack_from(value, _BODY_AT)
     payloads = msgpack.unpackb(memoryview(value)[_ENTRIES_AT:])
@@ -65,7 +64,7 @@ def decode_slice(name: str, key: bytes, value: bytes) -> LogSlice:
 
 
 def slice_head(name: str, key: bytes, value: bytes) -> tuple[Index, Index, Term]:
-    """First index, last index and term of a run, checked."""
+    """Verify an entry batch's checksum, and return its first index, last index and term."""
     _check_slice(name, key, value)
     term, _, count = _HEAD.unpack_from(value, _BODY_AT)
     first = index_of(key)
@@ -79,7 +78,8 @@ def _check_slice(name: str, key: bytes, value: bytes) -> None:
 
 
 def split_slice(entries: LogSlice) -> list[LogSlice]:
-    """The run in pieces of about STORED_SLICE_BYTES_MAX; itself when it is shorter."""
+    """Split an entry batch into parts of at most STORED_SLICE_BYTES_MAX. A larger entry gets a part
+    of its own."""
     if sum(map(len, entries.payloads)) <= STORED_SLICE_BYTES_MAX:
         return [entries]
     slices: list[LogSlice] = []
@@ -117,24 +117,24 @@ def check_record(name: str, table: str, what: str, key: bytes, value: bytes) -> 
 
 
 class CleanShutdownMarker(NamedTuple):
-    """What the log knows about the tree's file, so that a tree which may be damaged is not
-    opened.
+    """The log's record of the tree's file, from which startup decides whether it is safe to open.
 
-    Invariant: ``clean`` is False whenever the file may hold something that was not synced.
+    Invariant: ``clean`` is False whenever the file may have unsynced changes.
     """
 
     clean: bool = True
     boot_id: str = ""
-    """Boot under which the tree was last written; "" if it could not be read."""
+    """The boot id under which the tree was last written, or "" if it could not be read."""
     device: int = 0
     inode: int = 0
-    """Of the tree's data file; 0 and 0: none has been made for this generation yet."""
+    """With ``device``, identifies the tree's data file. Both are 0 while the generation is being
+    built, and after it was invalidated."""
     generation: int = 0
-    """Number in the name of the tree's directory; 0: there has never been a tree."""
+    """The number in the name of the tree's directory, or 0 if there has never been a tree."""
 
 
 class Identity(NamedTuple):
-    """Whose data this is."""
+    """The server that owns a data directory, and the directory's incarnation."""
 
     node_id: NodeId
     incarnation: Incarnation
@@ -165,7 +165,7 @@ def _plain(value: Any) -> Any:
 
 
 def meta_to_list(meta: SnapshotMeta) -> list[Any]:
-    """A SnapshotMeta as msgpack can hold it."""
+    """Convert a SnapshotMeta to a list that msgpack can encode."""
     return [meta.index, meta.term, meta.membership.encode(), meta.checksum, meta.length]
 
 
@@ -183,6 +183,6 @@ HARD_STATE: Final = MetaRecord(
 )
 MEMBERSHIP: Final = MetaRecord(b"membership", Membership.encode, Membership.decode)
 GUEST: Final = MetaRecord(b"guest", _plain, _plain)
-"""Whether the node joined a running cluster and has not been a voter of it since."""
+"""Whether the server has joined a running cluster but no committed membership lists it yet."""
 MARKER: Final = MetaRecord(b"marker", meta_to_list, meta_from_list)
 SHUTDOWN_MARKER: Final = MetaRecord(b"trust", list, lambda parts: CleanShutdownMarker(*parts))

@@ -21,39 +21,40 @@ DURATION_BOUNDS_S: Final = (
 
 OnDone = Callable[[BaseException | None], None]
 Post = Callable[[Callable[[], None]], object]
-"""Runs a call on the loop's thread soon; callable from any thread."""
+"""Schedules a call on the event loop. Any thread may use it."""
 
 
 class LogWriter(Protocol):
     """Makes writes durable, in order."""
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
-        """Queue a write. ``on_done`` runs on the loop, in submission order, once the write is
-        durable (None) or has failed (the error): then nothing may be acknowledged any more."""
+        """Queue a write. Callbacks run on the event loop in submission order.
+
+        ``on_done`` gets None once the write is durable, or the error if it failed. After an error
+        the disk's contents are unknown, so the server must acknowledge nothing more.
+        """
         ...
 
     def close(self) -> None:
-        """Write what is queued, then stop. Completions may still be posted."""
+        """Write everything queued, then stop. Callbacks may still run afterwards."""
         ...
 
 
 class MeasuredLogWriter:
-    """What both writers count."""
+    """The base of both ``LogWriter`` implementations, which keeps their metrics."""
 
     def __init__(self) -> None:
         self.durations = Histogram(DURATION_BOUNDS_S)
-        """Seconds until a transaction was durable."""
+        """The seconds that each transaction took to become durable."""
         self.commits = 0
         """Transactions made durable so far."""
         self.writes = 0
-        """Writes they held; writes / commits is the group size."""
+        """The writes in those transactions. writes / commits is the mean group size."""
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
-        """As ``LogWriter`` says."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """As ``LogWriter`` says."""
         raise NotImplementedError
 
     def _count(self, began_ns: int, writes: int) -> None:
@@ -63,7 +64,7 @@ class MeasuredLogWriter:
 
 
 class ThreadLogWriter(MeasuredLogWriter):
-    """A thread that waits for the disk. ``post`` is the loop's ``call_soon_threadsafe``."""
+    """Commits on a dedicated thread. ``post`` is the loop's ``call_soon_threadsafe``."""
 
     def __init__(self, log: RaftLog, post: Post) -> None:
         super().__init__()
@@ -75,7 +76,6 @@ class ThreadLogWriter(MeasuredLogWriter):
         self._thread.start()
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
-        """Queue a write for the next transaction."""
         assert not self._closed, "the log writer is closed"
         self._queue.put((write, on_done))
 
@@ -96,7 +96,8 @@ class ThreadLogWriter(MeasuredLogWriter):
                     self._post(_Completion(dones, error))
 
     def _gather(self) -> tuple[list[LogWrite], list[OnDone], bool]:
-        """Everything queued; waits for something unless the log has deletions to go on with."""
+        """Take all queued writes, their callbacks, and whether ``close`` was called. Blocks on an
+        empty queue unless the log has compacted records to delete."""
         writes: list[LogWrite] = []
         dones: list[OnDone] = []
         queue = self._queue

@@ -47,32 +47,33 @@ from coord.store.log.log_records import (
 )
 
 LOG_FORMAT: Final = 1
-"""Raised when an older version could not read the log environment."""
+"""Increment this for any change that older releases cannot read."""
 _TRIM_RECORDS_MAX: Final = 256
-"""Records deleted below the marker per transaction, so that a cut never delays a commit much."""
+"""The most compacted records that one transaction deletes, so that commits stay fast."""
 
 
 @dataclass(slots=True)
 class LogWrite:
-    """What must become durable together. Entries first cut the log from their first index on."""
+    """Changes that must become durable together. Entries that overlap the log first truncate it
+    from their first index on."""
 
     slices: list[LogSlice] = field(default_factory=list)
     hard_state: HardState | None = None
     membership: Membership | None = None
-    """Newest appended configuration, if it changed."""
+    """The newest appended membership, if it changed."""
     compact_before: Index | None = None
-    """Entries below are not needed any more: a verified snapshot covers them, and the core was
-    told (``compacted``) before this is submitted, so that no read can race with the deletion."""
+    """Compact the entries below this index. A verified snapshot must cover them. Call
+    ``RaftNode.compacted`` before submitting the write, so that no read races with the deletion."""
     install: SnapshotMeta | None = None
-    """The log starts after this snapshot; it comes with ``shutdown_marker`` for the tree to be
-    built."""
+    """A snapshot to install. The same write must carry the ``shutdown_marker`` of the next tree
+    generation, so that a restart rebuilds the tree instead of opening the old one."""
     shutdown_marker: CleanShutdownMarker | None = None
     settled: bool = False
-    """This node is a guest no more."""
+    """Clears ``RaftLog.is_guest``."""
 
 
 class Begun:
-    """A batch on its way to the disk."""
+    """A transaction that ``RaftLog.begin`` has filled and that is not durable yet."""
 
     __slots__ = ("batch", "checksum_before", "sizes", "txn", "view")
 
@@ -82,15 +83,15 @@ class Begun:
         self.batch = batch
         self.txn = txn
         self.view = view
-        """What the log is once the batch is on the disk."""
+        """The log's extent once the transaction is durable."""
         self.sizes: list[tuple[Index, int]] = []
         """(last index, bytes) of each record."""
         self.checksum_before = checksum_before
-        """The environment's, which a failure leaves."""
+        """The previous commit checksum, which is restored if the commit fails."""
 
 
 class RaftLog:
-    """``coord.raft.storage.Storage`` on a key-value environment, and its writer."""
+    """Implements ``coord.raft.storage.Storage`` and log writes on a key-value environment."""
 
     def __init__(self, env: Environment) -> None:
         """Read and check the whole log. Raises CorruptionError, NewerFormatError, StorageError."""
@@ -99,10 +100,10 @@ class RaftLog:
         self._log: Table = env.table("log")
         self._meta: Table = env.table("meta")
         self._meta_records: dict[bytes, bytes] = {}
-        """The records of the table ``meta``, as they are or are about to be."""
+        """The records of the table ``meta``, including those of the open transaction."""
         self._meta_checksum: int | None = None
         self._turn = Lock()
-        """Held while a transaction is written and becomes the view."""
+        """Held from the start of a write transaction until ``_view`` reflects it."""
         self._view: LogExtent
         self._starts: LogStarts
         self._read_all()
@@ -110,8 +111,9 @@ class RaftLog:
         self._snapshot: SnapshotMeta | None = None
         self._failure: BaseException | None = None
         self.wait_for_writer: Callable[[], None] = lambda: None
-        """Called before a fact is written here and now: what the log's writer has begun on this
-        same thread must end first."""
+        """Finishes the log writer's transaction in flight before a synchronous metadata write. The
+        direct writer holds ``_turn`` on the event loop's thread, so the write would otherwise
+        deadlock."""
 
     def _read_all(self) -> None:
         env = self._env
@@ -137,8 +139,12 @@ class RaftLog:
             )
 
     def check_vote(self) -> None:
-        """Raise CorruptionError if the hard state is older than the entries: it was durable
-        before any of them, so a later vote may be missing."""
+        """Raise CorruptionError if the hard state's term is older than the last entry's.
+
+        A term becomes durable no later than its entries, so an older term means that the disk has
+        lost a write of the hard state. A vote may be lost too, and the server could vote twice in
+        one term (Raft paper, section 5.2).
+        """
         newest = self._view.terms[-1][1] if self._view.terms else Term(0)
         if self._hard_state.term < newest:
             raise CorruptionError(
@@ -147,8 +153,11 @@ class RaftLog:
             )
 
     def lost_since(self, applied: Index, term: Term) -> str:
-        """How this log is proven to have lost entries by a sound tree that has applied one: nothing
-        is applied before it is durable. "" if it is not."""
+        """Describe the loss if the log lacks the entry that a valid tree has applied, or return "".
+
+        An entry is durable before it is applied. Unless it was compacted, its absence proves that
+        the log has lost durable entries.
+        """
         view = self._view
         if applied < view.first or view.term(applied) == term:
             return ""
@@ -158,18 +167,18 @@ class RaftLog:
         )
 
     def _commit_checksum(self, view: LogExtent) -> int:
-        """By which this log knows the state that a commit left: all facts and the last run. Not 0,
-        which stands for none."""
+        """A checksum of all metadata records and the last entry batch, which startup uses to detect
+        stale pages. It is never 0, which stands for none on disk."""
         if self._meta_checksum is None:
             self._meta_checksum = crc32(
                 b"".join(self._meta_records[key] for key in sorted(self._meta_records))
             )
         return crc32(view.tail, self._meta_checksum) or 1
 
-    # --- Storage: reads of the loop -------------------------------------------------------------
+    # --- Storage: reads on the event loop ---------------------------------------------------------
 
     def initial_state(self) -> tuple[HardState, Membership, SnapshotMeta | None]:
-        """Hard state, newest appended membership, and what the log starts after."""
+        """The hard state, the newest appended membership and the compaction point."""
         return self._hard_state, self._membership, self._view.marker
 
     def first_index(self) -> Index:
@@ -177,16 +186,16 @@ class RaftLog:
         return self._view.first
 
     def last_index(self) -> Index:
-        """Last durable index; the marker's for an empty log, 0 without one."""
+        """The last durable index. For an empty log, it is the marker's index, or 0 without one."""
         return self._view.last
 
     def term(self, index: Index) -> Term | None:
-        """Term of an entry or of the marker; None if cut away or beyond the end."""
+        """The term of an entry or of the marker, or None if compacted or beyond the end."""
         return self._view.term(index)
 
     def slices(self, first: Index, last: Index, max_bytes: int) -> list[LogSlice]:
-        """Entries first..last, cut at ``max_bytes`` but never empty. Neighbouring runs of one
-        term and kind come as one. Raises CorruptionError."""
+        """The entries first..last, limited to ``max_bytes`` but at least one. Adjacent batches of
+        the same term and kind are joined. Raises CorruptionError."""
         view = self._view
         assert view.first <= first <= last <= view.last, (
             f"entries {first}..{last} of a log that holds {view.first}..{view.last}"
@@ -213,11 +222,11 @@ class RaftLog:
         """Newest verified snapshot that can be sent to a follower."""
         return self._snapshot
 
-    # --- facts beside the entries ---------------------------------------------------------------
+    # --- metadata ---------------------------------------------------------------------------------
 
     @property
     def env(self) -> Environment:
-        """What it is kept in, for its writer."""
+        """The underlying environment, which the direct log writer needs."""
         return self._env
 
     @property
@@ -227,9 +236,11 @@ class RaftLog:
 
     @property
     def is_guest(self) -> bool:
-        """This node joined a running cluster, and no committed configuration has listed it yet. If
-        the cluster does not know it, then not because it was replaced or removed: the leader that
-        let it in was lost before anybody else knew."""
+        """Whether the server has joined a running cluster but no committed membership lists it yet.
+
+        If the cluster does not know such a server, that does not mean that it was removed or
+        replaced. The leader that admitted it may have failed before replicating the change.
+        """
         return self._is_guest
 
     @property
@@ -239,21 +250,20 @@ class RaftLog:
 
     @property
     def shutdown_marker(self) -> CleanShutdownMarker:
-        """The durable trust record of the tree."""
+        """The tree's clean-shutdown marker, as last made durable."""
         return self._shutdown_marker
 
     @property
     def has_backlog(self) -> bool:
-        """Records below the marker wait to be deleted by the next transactions."""
+        """Whether compacted records remain for later transactions to delete."""
         return self._failure is None and self._starts.has_obsolete
 
     def is_empty(self) -> bool:
-        """Nothing was ever decided here: no vote, no entry, no snapshot, no cluster."""
+        """Whether the log has no cluster id, term, vote, entry or compaction point."""
         return self._cluster_id is None and self._hard_state == HardState() and self._view.last == 0
 
     def log_bytes(self) -> int:
-        """Bytes of the entries after the newest snapshot (estimated for what was there at
-        start)."""
+        """The estimated size of the entries after the newest snapshot."""
         return self._volume.bytes_after(self._snapshot.index if self._snapshot else Index(0))
 
     def bytes_after(self, index: Index) -> int:
@@ -261,20 +271,20 @@ class RaftLog:
         return self._volume.bytes_after(index)
 
     def written_bytes(self) -> int:
-        """Bytes of entries written so far: grows only, and starts anywhere."""
+        """A counter of the entry bytes written. It only grows, and does not start at 0."""
         return self._volume.total
 
     def set_snapshot(self, meta: SnapshotMeta | None) -> None:
-        """The newest verified snapshot has changed."""
+        """Record the newest verified snapshot."""
         self._snapshot = meta
 
-    # --- writes: the writer thread --------------------------------------------------------------
+    # --- writes -----------------------------------------------------------------------------------
 
     def write(self, batch: list[LogWrite]) -> None:
         """Make everything in ``batch`` durable in one transaction, in order.
 
-        Raises StorageError: then nothing in the batch may be acknowledged, what the disk holds
-        is unknown, and every later call fails too.
+        After a StorageError the disk's contents are unknown. Nothing in the batch may be
+        acknowledged, and every later call fails too.
         """
         begun = self.begin(batch)
         error: BaseException | None = None
@@ -287,8 +297,8 @@ class RaftLog:
             raise failure from error
 
     def begin(self, batch: list[LogWrite]) -> Begun:
-        """The first part of ``write``: everything but making it durable, which is the caller's.
-        Until ``finish`` nobody else writes. Raises as ``write`` does."""
+        """Fill a transaction with ``batch``. The caller makes it durable and then calls ``finish``,
+        and other writes block until then. Raises the same errors as ``write``."""
         if self._failure is not None:
             raise StorageError(f"{self._name}: an earlier commit failed: {self._failure}")
         self._turn.acquire()
@@ -303,7 +313,8 @@ class RaftLog:
         return begun
 
     def finish(self, begun: Begun, error: BaseException | None) -> BaseException | None:
-        """The transaction is durable, or has failed: returns what ``write`` would raise."""
+        """Complete a transaction that is durable or has failed with ``error``. Readers see it only
+        from this point on. Returns the error that ``write`` would raise, or None."""
         begun.txn.close()
         if error is None:
             self._view = begun.view
@@ -319,7 +330,7 @@ class RaftLog:
         return None
 
     def _failed(self, error: BaseException) -> BaseException:
-        """Remember that a write has failed, and say what that means."""
+        """Make later calls of ``begin`` fail, and translate an engine error into a coord error."""
         self._failure = error
         if isinstance(error, self._env.damage):
             return CorruptionError(f"{self._name}: {error}")
@@ -328,7 +339,7 @@ class RaftLog:
         return error
 
     def _fill(self, begun: Begun) -> None:
-        """Put the batch into its transaction."""
+        """Write the batch into its transaction, and delete some compacted records."""
         txn, view, log = begun.txn, begun.view, self._log
         for write in begun.batch:
             for entries in write.slices:
@@ -377,21 +388,21 @@ class RaftLog:
             self._volume.compact(self._view.first, self._view.last)
 
     def write_shutdown_marker(self, shutdown_marker: CleanShutdownMarker) -> None:
-        """Make the trust record durable, here and now. Raises StorageError."""
+        """Write the clean-shutdown marker and block until it is durable. Raises StorageError."""
         self._write_meta(SHUTDOWN_MARKER, shutdown_marker)
         self._shutdown_marker = shutdown_marker
 
     def join(self, cluster_id: bytes) -> None:
-        """Remember that this directory belongs to a running cluster, as a guest. As
-        ``write_shutdown_marker``."""
+        """Record that the server joins a running cluster, and set ``is_guest``. Blocks until both
+        are durable. Raises StorageError."""
         assert self._cluster_id in {None, cluster_id}, "a directory never changes its cluster"
         self._write_meta(GUEST, True)
         self._write_meta(CLUSTER, cluster_id)
         self._is_guest, self._cluster_id = True, cluster_id
 
     def bootstrap(self, cluster_id: bytes, first: LogSlice, membership: Membership) -> None:
-        """Found a cluster: its id, the first term and the entry that holds the first membership,
-        in one transaction. As ``write_shutdown_marker``."""
+        """Write the cluster id, the first term and the entry with the initial membership in one
+        transaction. Blocks until it is durable. Raises StorageError."""
         assert self.is_empty(), "only an empty directory can found a cluster"
         state = HardState(first.term)
         with self._env.write() as txn:
@@ -410,7 +421,7 @@ class RaftLog:
     # --- inside a write transaction -------------------------------------------------------------
 
     def _truncate(self, txn: WriteTxn, view: LogExtent, index: Index) -> LogExtent:
-        """Drop ``index`` and everything after it; a run that straddles it keeps its prefix."""
+        """Delete the entries from ``index`` on. A batch that spans ``index`` keeps its prefix."""
         assert index >= view.first, "truncation below the marker"
         for key in list(txn.scan_keys(self._log, key_of(index))):
             txn.delete(key, db=self._log)
@@ -434,8 +445,13 @@ class RaftLog:
         return view.compacted(marker)
 
     def _install(self, txn: WriteTxn, view: LogExtent, meta: SnapshotMeta) -> LogExtent:
-        """The log now starts after the snapshot; it is discarded unless it holds the snapshot's
-        last entry (then its tail may have been acknowledged and stays)."""
+        """Discard the log and restart it after the snapshot, unless it has the snapshot's last
+        entry.
+
+        In that case the log stays unchanged (Raft paper, section 7). The server may have
+        acknowledged the entries that follow, and the leader may have counted them towards a
+        majority.
+        """
         if view.term(meta.index) == meta.term:
             return view
         if view.last > meta.index:
@@ -451,7 +467,7 @@ class RaftLog:
         txn.put(record.key, encoded, db=self._meta)
 
     def _end(self, txn: WriteTxn, view: LogExtent) -> None:
-        """Commit what leaves the log at ``view``."""
+        """Commit ``txn`` with the commit checksum of ``view``, the log's extent after it."""
         before, self._env.commit_checksum = self._env.commit_checksum, self._commit_checksum(view)
         try:
             txn.commit()
@@ -471,8 +487,11 @@ class RaftLog:
             raise StorageError(f"{self._name}: {error}") from error
 
     def _marker_at(self, index: Index, view: LogExtent) -> SnapshotMeta:
-        """Marker of a log cut after ``index``. Its membership is the snapshot's: entries between
-        the two stay in the log, so whoever needs an older one finds it there."""
+        """The marker for compacting the log up to and including ``index``.
+
+        It takes the newest snapshot's membership, which may be newer than ``index``. The entries
+        between the two stay in the log, so Raft finds earlier memberships there.
+        """
         assert self._snapshot is not None, "the log is cut only behind a verified snapshot"
         assert index <= self._snapshot.index, "the snapshot does not cover the cut"
         term = view.term(index)
@@ -482,7 +501,7 @@ class RaftLog:
     # --- reading records ------------------------------------------------------------------------
 
     def _read_slices(self, txn: ReadTxn, first: Index, last: Index) -> Iterator[LogSlice]:
-        """The runs that hold first..last, checked."""
+        """Yield the entry batches that hold first..last, verifying their checksums."""
         begin = key_of(first)
         for key, _ in txn.scan_back(self._log, b"", key_of(first + 1)):
             begin = key
@@ -515,7 +534,7 @@ class RaftLog:
 
 
 def format_records(identity: Identity) -> list[tuple[bytes, bytes]]:
-    """What the table ``meta`` of a new log holds."""
+    """The initial records of the table ``meta`` in a new log."""
     return [
         (FORMAT.key, FORMAT.encode(LOG_FORMAT)),
         (IDENTITY.key, IDENTITY.encode(identity)),
@@ -532,7 +551,8 @@ def _within(entries: LogSlice, first: Index, last: Index) -> LogSlice:
 
 
 def _limit_to_bytes(entries: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
-    """``entries`` itself if it fits, else its longest prefix that does; None if that is empty."""
+    """Return ``entries`` itself if it fits, or else its longest prefix that does. If no entry fits,
+    return None, or the first entry with ``at_least_one``."""
     if sum(map(len, entries.payloads)) <= max_bytes:
         return entries
     count = 0
@@ -550,7 +570,7 @@ def _limit_to_bytes(entries: LogSlice, max_bytes: int, *, at_least_one: bool) ->
 
 
 def _join(found: list[LogSlice], entries: LogSlice) -> None:
-    """Append ``entries``, to the last run if it continues it."""
+    """Append ``entries`` to ``found``, extending the last batch if term and kind are the same."""
     if found and (found[-1].term, found[-1].kind) == (entries.term, entries.kind):
         found[-1].extend(entries.payloads)
     else:

@@ -36,20 +36,20 @@ from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
 EARLY_CHECKPOINT_BYTES: Final = 1 * MIB
-"""This much in records is checkpointed without waiting for half of the file to fill. All servers
-reach a checkpoint together, and their commits wait less behind several small ones."""
+"""A checkpoint starts after this many bytes of records, even if the half is not full. All servers
+reach a checkpoint together, and several small ones delay their commits less than a large one."""
 LARGE_RECORD_BYTES: Final = 512 * KIB
 """A record of this size starts a checkpoint by itself."""
 CACHED_BYTES_MAX: Final = 16 * MIB
-"""After this much in large records, the log leaves the page cache. It is rarely read again, and
-gigabytes of it would displace the tree."""
+"""After this many bytes of large records, the log's file is dropped from the page cache. It is
+rarely read again, and would displace the tree."""
 _BASE: Final = b"redo"
-"""Record of the table ``meta`` that says what LMDB holds: a ``Base``, sealed."""
+"""The key in the table ``meta`` of the checksummed ``Base``."""
 
 
 class Base(NamedTuple):
-    """What LMDB holds: the commits up to ``number``. ``salt``: of the records that follow; empty
-    before the first."""
+    """The last checkpoint. LMDB holds the commits up to ``number``, and later redo records carry
+    ``salt``. The salt is empty until the redo file is first used."""
 
     number: int = 0
     commit_checksum: int = 0
@@ -57,7 +57,7 @@ class Base(NamedTuple):
 
 
 class Staged:
-    """A commit on its way to the disk."""
+    """A commit that is encoded but not durable yet."""
 
     __slots__ = ("changes", "commit_checksum", "number", "record")
 
@@ -69,15 +69,15 @@ class Staged:
 
 
 class RedoEnvironment:
-    """``kv.Environment`` of which every commit is durable. Make it with ``open_log``.
+    """A ``kv.Environment`` in which every commit is durable. ``open_log`` creates it.
 
-    Reads may come from any thread, beside a commit; commits one after the other.
+    Any thread may read, even during a commit. Commits run one at a time.
     """
 
     def __init__(self, engine: Environment, directory: Path, *, read_only: bool = False) -> None:
-        """Read what there is; ``begin`` must follow before anything is written.
+        """Load the last checkpoint and replay the redo file. Call ``begin`` before writing.
 
-        Raises CorruptionError if a durable commit is missing, StorageError.
+        Raises CorruptionError if a durable commit is missing, and StorageError for other failures.
         """
         self.name = engine.name
         self.failures = engine.failures
@@ -89,10 +89,10 @@ class RedoEnvironment:
         self._turn = Lock()
         """Held by the write transaction."""
         self._checkpointing: Layers = {}
-        """Being written into LMDB: under ``_dirty``, over what LMDB holds."""
+        """The changes being checkpointed. They are newer than LMDB and older than ``_dirty``."""
         self._folder: Thread | None = None
         self._dirty_bytes = 0
-        """Of the records since the last checkpoint began."""
+        """The size of the records committed since the last checkpoint began."""
         self._cached_bytes = 0
         self._failure: BaseException | None = None
         self._path = directory / REDO_FILE
@@ -100,15 +100,16 @@ class RedoEnvironment:
         try:
             self._base = _read_base(engine)
             self._dirty, self._number, self._commit_checksum = self._replayed()
-            """The last two are those of the visible commit. ``commit_checksum`` may be the next
-            one's."""
+            """``_number`` and ``_commit_checksum`` describe the newest visible commit, whereas
+            ``commit_checksum`` may already be set for the next one."""
             self.commit_checksum: int | None = self._commit_checksum or None
         except BaseException:
             self._floor.close()
             raise
 
     def _replayed(self) -> tuple[Layers, int, int]:
-        """What the redo file has and LMDB has not, and the newest commit's number and witness."""
+        """Return the changes after the last checkpoint, and the newest commit's number and
+        checksum."""
         number, commit_checksum, salt = self._base
         layers: Layers = {}
         if salt:
@@ -138,8 +139,13 @@ class RedoEnvironment:
             raise StorageError(f"{self._path}: cannot be read: {error.strerror}") from error
 
     def begin(self, half_bytes: int = REDO_HALF_BYTES) -> None:
-        """Take the redo file into use: what it held goes into LMDB. Raises StorageError,
-        CorruptionError."""
+        """Checkpoint the replayed commits and open the redo file for writing.
+
+        The checkpoint stores a new salt, which invalidates all existing records. A new file is made
+        durable before that, because a stored salt without a file counts as corruption. An existing
+        file is opened afterwards, because opening erases it if its size has changed. Raises
+        StorageError, CorruptionError.
+        """
         is_new = not self._base.salt
         if is_new:
             self.file = RedoFile(self._path, half_bytes)
@@ -154,7 +160,6 @@ class RedoEnvironment:
     # --- Environment ----------------------------------------------------------------------------
 
     def table(self, name: str) -> Table:
-        """Handle of a table, made if missing. Raises StorageError."""
         found = self._tables.get(name)
         if found is None:
             found = self._tables[name] = RedoTable(name, self._engine.table(name))
@@ -162,12 +167,13 @@ class RedoEnvironment:
 
     def read(self) -> ReadTxn:
         """Begin reading the newest committed state. Raises StorageError."""
-        # The layers first: what a fold moves meanwhile is then seen in both places, not in none.
+        # Copy the layers before LMDB is read. In the other order, a checkpoint that finished in
+        # between would leave its changes in neither.
         layers = self.layers()
         return RedoView(self.look(), layers)
 
     def look(self) -> ReadTxn:
-        """Begin reading LMDB alone."""
+        """Begin reading LMDB without the in-memory layers."""
         return self._engine.read()
 
     def write(self) -> RedoWriter:
@@ -176,19 +182,19 @@ class RedoEnvironment:
         return RedoWriter(self, self._turn.release)
 
     def refresh(self, txn: ReadTxn) -> ReadTxn:
-        """Move a long-lived reader to the newest committed state."""
         txn.close()
         return self.read()
 
     def sync(self) -> None:
-        """Every commit is durable when it returns."""
+        """Do nothing, because every commit is already durable."""
 
     def used_bytes(self) -> int:
         """Bytes of the records in LMDB and their index pages."""
         return self._engine.used_bytes()
 
     def close(self) -> None:
-        """Write what is left into LMDB and close. If that fails, the redo file has it."""
+        """Checkpoint the remaining commits and close. If the checkpoint fails, the next start
+        replays them from the redo file."""
         self._wait_for_checkpoint()
         if self.file is not None:
             if self._failure is None and self._dirty:
@@ -201,8 +207,11 @@ class RedoEnvironment:
     # --- commits --------------------------------------------------------------------------------
 
     def layers(self) -> Layers:
-        """A copy of what lies over LMDB. What a commit or a fold moves meanwhile is seen in both
-        places rather than in none: the newer layer is read first, and LMDB after this."""
+        """Copy the changes that are not checkpointed yet.
+
+        Another thread may move changes from ``_dirty`` to ``_checkpointing`` and on to LMDB.
+        Reading in the same order, with LMDB last, can see a change twice but cannot miss it.
+        """
         dirty = [(name, dict(layer)) for name, layer in list(self._dirty.items())]
         found = {name: dict(layer) for name, layer in self._checkpointing.items()}
         for name, layer in dirty:
@@ -214,15 +223,15 @@ class RedoEnvironment:
         self.persist(self.stage(changes))
 
     def stage(self, changes: list[Any]) -> Staged:
-        """Begin a commit. ``persist`` makes it durable; or, if the file has room for its record,
-        whoever writes that there, and then tells ``settle``. Raises StorageError,
-        CorruptionError."""
+        """Encode the next commit. The caller then calls ``persist``. If the record fits in the
+        current half, the caller may instead write it durably and call ``settle``. Raises
+        StorageError, CorruptionError."""
         self._raise_failure()
         return Staged(self._number + 1, self.commit_checksum or 0, self._base.salt, changes)
 
     def persist(self, staged: Staged) -> None:
-        """Make a commit durable and visible. Raises StorageError, CorruptionError: whether it
-        survives is then unknown, and no other follows."""
+        """Make a commit durable, then visible. After a StorageError or CorruptionError it is
+        unknown whether the commit survives, and all later commits fail."""
         file = self.file
         assert file is not None, "opened for reading only"
         if len(staged.record) > file.room:
@@ -238,7 +247,7 @@ class RedoEnvironment:
         self.settle(staged)
 
     def settle(self, staged: Staged) -> None:
-        """The commit is durable: it counts, and is seen from now on."""
+        """Make a durable commit visible, and start a checkpoint if one is due."""
         lay(self._dirty, staged.changes)
         self._number, self._commit_checksum = staged.number, staged.commit_checksum
         self._floor.reached(staged.number, staged.commit_checksum)
@@ -252,11 +261,15 @@ class RedoEnvironment:
             self._begin_checkpoint()
 
     def fail(self, error: BaseException) -> None:
-        """A commit has failed: no other follows."""
+        """Record a failed commit or checkpoint, so that all later commits fail."""
         self._failure = error
 
     def _turn_over(self) -> None:
-        """Go on in the other half, and let a thread write this one's commits into LMDB."""
+        """Switch to the other half of the file, and start a checkpoint of the remaining commits.
+
+        The previous checkpoint must have succeeded first. Until then, the other half may hold the
+        only durable copy of some commits.
+        """
         assert self.file is not None
         self._wait_for_checkpoint()
         self._raise_failure()
@@ -277,7 +290,8 @@ class RedoEnvironment:
             self._folder = thread
 
     def _through(self, staged: Staged) -> None:
-        """A commit larger than half of the file goes into LMDB at once, behind all others."""
+        """Write a commit that is larger than half of the file directly to LMDB. Earlier commits
+        must be checkpointed first, because replay skips every commit up to the last checkpoint."""
         self._wait_for_checkpoint()
         layers: Layers = {}
         lay(layers, staged.changes)
@@ -296,12 +310,14 @@ class RedoEnvironment:
         if isinstance(failure, CorruptionError):
             raise failure
         if isinstance(failure, self.damage):
-            # What LMDB held was damaged: another disk would not help, the node's peers do.
+            # Report corruption, not a disk failure. The remedy is to get the data from the other
+            # servers.
             raise CorruptionError(f"{self.name}: {failure}")
         raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
 
     def _checkpoint(self, layers: Layers, number: int, commit_checksum: int) -> None:
-        """Write into LMDB, durably. A failure is that of the next commit."""
+        """Write ``layers`` and the new ``Base`` to LMDB in one synced transaction. An error is
+        recorded, and raised by the next commit."""
         base: bytes = msgpack.packb(Base(number, commit_checksum, self._base.salt))
         try:
             tables = {name: self._engine.table(name) for name in (_META, *layers)}
@@ -310,7 +326,7 @@ class RedoEnvironment:
                     _write(txn, tables[name], layer)
                 txn.put(_BASE, seal(_BASE, base), db=tables[_META])
                 txn.commit()
-        except BaseException as error:  # noqa: BLE001 - raised by whoever commits next
+        except BaseException as error:  # noqa: BLE001 - raised by the next commit
             self.fail(error)
             return
         if self._cached_bytes >= CACHED_BYTES_MAX:
@@ -367,8 +383,11 @@ def open_log(
 
 
 def open_log_reader(directory: Path, *, live: bool) -> Environment:
-    """Open it only to read. ``live``: another process uses it, and what LMDB holds is one of its
-    states; else everything that was committed is there. Raises CorruptionError, StorageError."""
+    """Open the log's environment read-only. Raises CorruptionError, StorageError.
+
+    ``live`` means that another process is using the log. The reader then sees only the last
+    checkpoint, which is a consistent earlier state. Otherwise it sees every commit.
+    """
     engine = open_reader(directory, live=live)
     if live:
         return engine

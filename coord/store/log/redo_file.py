@@ -21,18 +21,19 @@ REDO_FILE: Final = "redo"
 class RedoFile:
     """An open redo file. One thread writes at a time.
 
-    Invariant: what was written last lies before ``position`` in the half that begins at ``_begin``.
+    Invariant: the current half starts at ``_begin``, and its new records end at ``position``.
     """
 
     def __init__(self, path: Path, half_bytes: int) -> None:
-        """Make it if it is missing or has another size. Raises StorageError."""
+        """Open the file, and fill it with zeros if it is missing or has another size. Raises
+        StorageError."""
         assert half_bytes == blocks_bytes(half_bytes), "halves consist of whole blocks"
         self.path = path
         self.half_bytes = half_bytes
         self._begin = self.position = 0
-        """Where the next record goes."""
+        """``position`` is the offset of the next record."""
         self.room = half_bytes
-        """Bytes that the next record may have."""
+        """The bytes left in the current half."""
         try:
             self._fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o644)
             if os.fstat(self._fd).st_size != 2 * half_bytes:
@@ -48,7 +49,8 @@ class RedoFile:
         sync_all(self._fd)
 
     def write(self, record: bytes) -> None:
-        """Make a record durable. Raises StorageError: whether it is there is then unknown."""
+        """Write and sync a record. After a StorageError it is unknown whether the record is
+        durable."""
         assert len(record) <= self.room, "the other half comes first"
         try:
             written = os.pwrite(self._fd, record, self.position)
@@ -61,16 +63,15 @@ class RedoFile:
         self.advance(record)
 
     def advance(self, record: bytes) -> None:
-        """``record`` lies at ``position``, durably."""
+        """Move past ``record``, which has been written durably at ``position``."""
         size = blocks_bytes(len(record))
         self.position += size
         self.room -= size
 
     def turn(self) -> None:
-        """Go on at the beginning of the other half, whose records are not needed any more."""
+        """Continue at the start of the other half, whose records must have been checkpointed."""
         self._begin = self.position = self.half_bytes - self._begin
         self.room = self.half_bytes
 
     def close(self) -> None:
-        """Close it."""
         os.close(self._fd)

@@ -1,6 +1,6 @@
 """Encodes redo records, each holding the changes of one log commit. No I/O.
 
-Records start at multiples of 4 KiB, so a write never touches a page of the previous record:
+Records start at multiples of 4 KiB, so a write never changes a page of the previous record:
 
     offset  bytes
     0       4     CRC-32 of the remaining bytes
@@ -32,7 +32,7 @@ _CRC: Final = Struct(">I")
 _pack: Final = msgpack.Packer(autoreset=True).pack
 
 Changes = Sequence[Any]
-"""table, key, value (None: deleted), and so on."""
+"""A flat sequence of table, key and value for each change. A value of None is a deletion."""
 
 
 class Record(NamedTuple):
@@ -44,19 +44,20 @@ class Record(NamedTuple):
 
 
 def encode(number: int, commit_checksum: int, salt: bytes, changes: Changes) -> bytes:
-    """A record; what follows it up to the next multiple of BLOCK means nothing."""
+    """Encode a commit as a record, without padding. Readers ignore the rest of its last block."""
     body: bytes = _pack(changes)
     head = _HEAD.pack(0, len(body), number, commit_checksum, salt)[_CRC.size :]
     return _CRC.pack(crc32(body, crc32(head))) + head + body
 
 
 def blocks_bytes(size: int) -> int:
-    """Bytes of the whole blocks that ``size`` bytes take."""
+    """``size`` rounded up to a multiple of BLOCK."""
     return -(-size // BLOCK) * BLOCK
 
 
 def records_in(content: bytes, salt: bytes) -> Iterator[Record]:
-    """Every whole record with this salt, wherever it lies. Raises ValueError."""
+    """Yield every intact record with this salt, in file order, skipping all other blocks. Raises
+    ValueError if the body of an intact record cannot be decoded."""
     at, end = 0, len(content) - _HEAD.size
     while at <= end:
         crc, length, number, commit_checksum, its_salt = _HEAD.unpack_from(content, at)

@@ -10,26 +10,26 @@ from coord.store.engine.kv import ReadTxn, Table
 from coord.store.engine.layers import Layer, laid_over
 
 Layers = dict[str, Layer]
-"""By table."""
+"""A layer for each table name."""
 
 _NOTHING: Final[Layer] = {}
 
 
 class RedoTable(NamedTuple):
-    """Handle of a table; ``base`` is that of LMDB."""
+    """A table handle. ``base`` is the handle of the LMDB table."""
 
     name: str
     base: Table
 
 
 def lay(layers: Layers, changes: list[Any]) -> None:
-    """Put changes (table, key, value, table, …) on top."""
+    """Apply a flat list of changes (table, key, value, table, …) to ``layers``."""
     for at in range(0, len(changes), 3):
         layers.setdefault(changes[at], {})[changes[at + 1]] = changes[at + 2]
 
 
 class RedoView:
-    """One state."""
+    """A ``ReadTxn`` that merges in-memory layers over an LMDB read transaction."""
 
     __slots__ = ("_layers", "_txn")
 
@@ -38,12 +38,11 @@ class RedoView:
         self._layers = layers
 
     def _under(self) -> ReadTxn:
-        """LMDB's part."""
+        """The underlying LMDB read transaction."""
         assert self._txn is not None, "the transaction is over"
         return self._txn
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
-        """The value of ``key``, or None."""
         table, txn = cast("RedoTable", db), self._under()
         layer = self._layers.get(table.name, _NOTHING)
         return layer[key] if key in layer else txn.get(key, default, table.base)
@@ -51,7 +50,6 @@ class RedoView:
     def scan(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Records with start <= key < stop (None: to the end), ascending."""
         table = cast("RedoTable", db)
         base = self._under().scan(table.base, start, stop)
         return laid_over(base, self._layers.get(table.name, _NOTHING), start, stop)
@@ -59,21 +57,18 @@ class RedoView:
     def scan_back(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """The same records, descending."""
         table = cast("RedoTable", db)
         base = self._under().scan_back(table.base, start, stop)
         layer = self._layers.get(table.name, _NOTHING)
         return laid_over(base, layer, start, stop, descending=True)
 
     def scan_keys(self, db: Table, start: bytes, stop: bytes | None = None) -> Iterator[bytes]:
-        """Keys of the same records as ``scan``."""
         table, txn = cast("RedoTable", db), self._under()
         if not self._layers.get(table.name):
             return txn.scan_keys(table.base, start, stop)
         return (key for key, _ in self.scan(db, start, stop))
 
     def count(self, db: Table) -> int:
-        """Number of records in the table."""
         table, txn = cast("RedoTable", db), self._under()
         total = txn.count(table.base)
         for key, value in self._layers.get(table.name, _NOTHING).items():
@@ -81,7 +76,6 @@ class RedoView:
         return total
 
     def close(self) -> None:
-        """Release what is pinned. Idempotent."""
         if self._txn is not None:
             self._txn.close()
             self._txn = None
@@ -102,7 +96,7 @@ class Committer(Protocol):
     """The part of the environment that a write transaction needs."""
 
     def layers(self) -> Layers:
-        """A copy of what lies over LMDB."""
+        """Copy the changes that are not checkpointed yet."""
         ...
 
     def look(self) -> ReadTxn:
@@ -115,12 +109,13 @@ class Committer(Protocol):
 
 
 class RedoWriter(RedoView):
-    """The write transaction. Most only write: LMDB is opened at the first look."""
+    """The write transaction. Most never read, so the layers are copied and an LMDB transaction is
+    begun only at the first read."""
 
     __slots__ = ("_env", "_release", "changes")
 
     def __init__(self, env: Committer, release: Callable[[], None]) -> None:
-        """``release``: called once, when the transaction is over."""
+        """``release`` is called once, when the transaction ends."""
         self._txn = None
         self._layers = {}
         self._env = env
@@ -137,24 +132,20 @@ class RedoWriter(RedoView):
         return self._txn
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
-        """The value as this transaction sees it."""
         self._under()
         return super().get(key, default, db)
 
     def put(self, key: bytes, value: bytes, *, db: Table) -> object:
-        """Store ``value`` under ``key``."""
         self._change(db, key, value)
         return True
 
     def delete(self, key: bytes, *, db: Table) -> bool:
-        """Remove ``key``; False if there was none."""
         existed = self.get(key, None, db) is not None
         if existed:
             self.discard(key, db=db)
         return existed
 
     def discard(self, key: bytes, *, db: Table) -> None:
-        """Remove ``key``, if there is one."""
         self._change(db, key, None)
 
     def _change(self, db: Table, key: bytes, value: bytes | None) -> None:
@@ -171,11 +162,9 @@ class RedoWriter(RedoView):
         self.close()
 
     def abort(self) -> None:
-        """Drop the changes; harmless after ``commit``."""
         self.close()
 
     def close(self) -> None:
-        """As ``abort``."""
         super().close()
         if self._release is not None:
             release, self._release = self._release, None
