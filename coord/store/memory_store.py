@@ -28,8 +28,8 @@ from coord.store.tables.tree_metadata import TreeMetadata, check_metadata, read_
 
 
 class _TreeFile:
-    """One generation on the disk. ``image`` is None once its content was lost; ``synced``: it
-    would survive the loss of power."""
+    """One tree generation on the simulated disk. ``image`` is None once its content is lost.
+    ``synced`` says whether it would survive a power loss."""
 
     def __init__(self, inode: int, image: Image) -> None:
         self.device = 1
@@ -39,65 +39,65 @@ class _TreeFile:
         self.env: MemoryEnvironment | None = None
 
     def end_process(self) -> None:
-        """What the kernel was given stays."""
+        """Keep every commit, synced or not, as the page cache does when a process ends."""
         if self.env is not None:
             self.image = self.env.image()
             self.synced = self.synced_in(self.env)
             self.env = None
 
     def synced_in(self, env: MemoryEnvironment) -> bool:
-        """Nothing was committed since the last sync."""
+        """Whether nothing has been committed since the last sync."""
         return env.image() is env.durable_image() and (self.synced or env.was_synced)
 
     def lose_power(self) -> None:
-        """What was not synced is not there any more, or half of it."""
+        """Lose the whole tree unless it is synced. A real file could be partly written."""
         if not self.synced:
             self.image = None
 
 
 class SimDisk:
-    """A machine's disk: survives its processes.
+    """A simulated machine's disk, which outlives the processes that use it.
 
-    ``sync_log=False``: commits of the log wait for ``sync``, and a crash may keep any prefix of
-    those that waited; else a commit is durable when it returns.
+    By default, a log commit is durable when it returns. With ``sync_log=False`` it becomes durable
+    in ``sync``, and a crash may keep any prefix of the unsynced commits.
     """
 
     def __init__(self, *, sync_log: bool = True) -> None:
         self._sync_log = sync_log
         self.log_image: Image | None = None
-        """None: there has never been a log here."""
+        """The log as the next process will find it, or None if the disk has no log."""
         self.trees: dict[int, _TreeFile] = {}
         self.kept: dict[bytes, tuple[SnapshotMeta, bytes]] = {}
         """Verified snapshots by checksum."""
         self.parts: dict[bytes, bytes] = {}
-        """Snapshots written or arriving, not verified."""
+        """Unverified snapshots by checksum, either written locally or being received."""
         self.unsynced: set[bytes] = set()
-        """Checksums of snapshots with bytes that the loss of power would take."""
+        """Checksums of the snapshots that have unsynced bytes."""
         self.free_bytes = 1 << 40
         self.reserve = _Reserve(self)
         self.snapshot_error: StorageError | None = None
-        """Raised by whatever writes a snapshot while it is set: an injected disk fault."""
+        """An injected disk fault. While it is set, every snapshot write or sync raises it."""
         self.boot = 1
         self.tells_boots = True
-        """Its machine can tell one boot from the next."""
+        """Whether the machine's boot id is readable."""
         self._inodes = 0
         self._log_env: MemoryEnvironment | None = None
 
     # --- for the simulator ----------------------------------------------------------------------
 
     def sync(self) -> None:
-        """Everything the log has committed becomes durable."""
+        """Make all log commits durable."""
         if self._log_env is not None:
             self._log_env.sync()
 
     @property
     def pending_commits(self) -> int:
-        """Commits of the log that a crash may lose (with ``sync_log=False``)."""
+        """The number of log commits that a crash may lose (with ``sync_log=False``)."""
         return 0 if self._log_env is None else len(self._log_env.pending_images())
 
     def crash(self, *, power: bool = False, keep_pending: int = 0) -> None:
-        """The process ends (or the machine, with ``power``) without closing anything. Of the
-        log's commits that were not durable, the first ``keep_pending`` stay."""
+        """Kill the process, and with ``power`` simulate a power loss too. The first
+        ``keep_pending`` unsynced log commits survive."""
         if self._log_env is not None:
             images = [self._log_env.durable_image(), *self._log_env.pending_images()]
             self.log_image = images[keep_pending]
@@ -115,29 +115,29 @@ class SimDisk:
             self.boot += 1
 
     def fail_log(self, error: OSError | None, *, stays: bool = False) -> None:
-        """The next commit of the log fails; ``stays``: and is on the disk nevertheless. None: it
-        does not, after all."""
+        """Make the next log commit fail with ``error``, or cancel the fault with None. With
+        ``stays``, the failed commit reaches the disk anyway."""
         if self._log_env is not None:
             self._log_env.commit_error, self._log_env.failed_commit_stays = error, stays
 
     def fail_tree(self, error: StorageError | None) -> None:
-        """Every commit of the open trees fails from now on; None: no more."""
+        """Make every commit to the open trees fail with ``error``, or end the fault with None."""
         for tree in self.trees.values():
             if tree.env is not None:
                 tree.env.commit_error = error
 
     def replace_trees(self, *, device: int) -> None:
-        """While no process used it, somebody copied the data directory, from ``device`` if that is
-        another disk: the trees are other files than were written, and whether whole is unknown."""
+        """Simulate copying a stopped server's data directory. The tree files get new inodes on
+        ``device``. A copy may be incomplete, so they count as unsafe to open."""
         for tree in self.trees.values():
             tree.device, tree.inode, tree.image = device, self.next_inode(), None
 
     def remove_trees(self) -> None:
-        """While no process used it, somebody removed the trees."""
+        """Simulate deleting a stopped server's trees."""
         self.trees.clear()
 
     def wipe(self) -> None:
-        """Somebody removed the data directory while no process used it."""
+        """Simulate deleting a stopped server's data directory."""
         self.log_image = None
         self.trees.clear()
         self.kept.clear()
@@ -148,7 +148,8 @@ class SimDisk:
     # --- for the store --------------------------------------------------------------------------
 
     def open_log(self, fresh: Callable[[], Identity]) -> MemoryEnvironment:
-        """The log environment; made for a new identity if there is none."""
+        """Open the log environment. If there is none, create it with the identity from
+        ``fresh``."""
         assert self._log_env is None, "the disk is used by a process that has not crashed"
         if self.log_image is None:
             new = MemoryEnvironment()
@@ -164,12 +165,12 @@ class SimDisk:
         return self._log_env
 
     def close(self) -> None:
-        """The process has ended in good order: nothing it wrote is lost."""
+        """End the process in an orderly way, without losing any of its writes."""
         self.sync()
         self.crash()
 
     def next_inode(self) -> int:
-        """Number of a new file."""
+        """Allocate an inode number for a new file."""
         self._inodes += 1
         return self._inodes
 
@@ -181,16 +182,14 @@ class MemoryTrees:
         self._disk = disk
 
     def identity(self, generation: int) -> FileIdentity | None:
-        """Device and number of the file."""
         tree = self._disk.trees.get(generation)
         return None if tree is None else FileIdentity(tree.device, tree.inode)
 
     def newest(self) -> int:
-        """The greatest generation on the disk."""
         return max(self._disk.trees, default=0)
 
     def open(self, generation: int) -> Environment:
-        """Open it. A lost tree must never get this far."""
+        """Open a generation. Opening one whose content was lost violates an invariant."""
         tree = self._disk.trees[generation]
         require(
             tree.image is not None,
@@ -202,11 +201,9 @@ class MemoryTrees:
         return tree.env
 
     def make_empty(self, generation: int) -> None:
-        """Make an environment without tables."""
         self._make(generation, {})
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:
-        """Make an environment from a kept snapshot. Raises CorruptionError."""
         _, data = self._disk.kept[snapshot.checksum]
         image, _, _ = open_sealed("snapshot", data)
         self._make(generation, unpack_image(image))
@@ -216,7 +213,6 @@ class MemoryTrees:
         self._disk.trees[generation] = _TreeFile(self._disk.next_inode(), image)
 
     def drop_others(self, generation: int, *, wait: bool) -> None:
-        """Remove other generations."""
         del wait
         for other in [number for number in self._disk.trees if number != generation]:
             del self._disk.trees[other]
@@ -229,21 +225,17 @@ class MemorySnapshotStorage:
         self._disk = disk
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
-        """Verified snapshots, newest first."""
         metas = (meta for meta, _ in self._disk.kept.values())
         return tuple(sorted(metas, key=lambda meta: meta.index, reverse=True))
 
     def read(self, checksum: bytes, offset: int, size: int) -> bytes | None:
-        """A piece of a kept snapshot."""
         found = self._disk.kept.get(checksum)
         return None if found is None else found[1][offset : offset + size]
 
     def check_sum(self, meta: SnapshotMeta) -> None:
-        """Compare the SHA-256."""
         open_sealed("snapshot", self._disk.kept[meta.checksum][1])
 
     def write(self, env: Environment, txn: ReadTxn) -> SnapshotMeta:
-        """Pack what the transaction sees."""
         assert isinstance(env, MemoryEnvironment)
         self._check_disk()
         metadata = read_metadata(env, txn)
@@ -253,11 +245,9 @@ class MemorySnapshotStorage:
         return meta
 
     def arrived(self, checksum: bytes) -> int:
-        """Bytes that have arrived."""
         return len(self._disk.parts.get(checksum, b""))
 
     def append(self, checksum: bytes, data: bytes) -> None:
-        """Add to an arriving snapshot."""
         self._check_disk()
         self._disk.unsynced.add(checksum)
         if self._disk.free_bytes < len(data):
@@ -265,7 +255,6 @@ class MemorySnapshotStorage:
         self._disk.parts = {checksum: self._disk.parts.get(checksum, b"") + data}
 
     def sync(self, checksum: bytes) -> None:
-        """What has arrived survives the loss of power, once it is kept."""
         self._check_disk()
         self._disk.unsynced.discard(checksum)
 
@@ -274,7 +263,7 @@ class MemorySnapshotStorage:
             raise self._disk.snapshot_error
 
     def verify(self, meta: SnapshotMeta) -> TreeMetadata:
-        """Checksum, facts and digest, as the child process does for a file."""
+        """Check the checksum, metadata and digest, as the child process does for a file."""
         data = self._disk.parts[meta.checksum]
         image, metadata, _ = open_sealed("snapshot", data)
         if _meta_of(data, metadata) != meta:
@@ -283,27 +272,23 @@ class MemorySnapshotStorage:
         return metadata
 
     def keep(self, meta: SnapshotMeta) -> None:
-        """It counts from now on."""
         self._disk.kept[meta.checksum] = (meta, self._disk.parts.pop(meta.checksum))
 
     def discard(self, checksum: bytes) -> None:
-        """Remove one that is not kept."""
         self._disk.parts.pop(checksum, None)
 
     def discard_others(self, checksums: Collection[bytes]) -> None:
-        """Remove what nobody goes on with."""
         parts = self._disk.parts
         self._disk.parts = {
             checksum: parts[checksum] for checksum in parts if checksum in checksums
         }
 
     def drop(self, meta: SnapshotMeta) -> None:
-        """Remove a kept one."""
         del self._disk.kept[meta.checksum]
 
 
 class _Reserve:
-    """Space held back on a simulated disk."""
+    """The ``Reserve`` of a simulated disk."""
 
     size = 64 * 1024 * 1024
 
@@ -312,13 +297,11 @@ class _Reserve:
         self._disk = disk
 
     def make(self) -> None:
-        """Take it from what is free."""
         if not self.held and self._disk.free_bytes >= self.size:
             self._disk.free_bytes -= self.size
             self.held = True
 
     def give_up(self) -> None:
-        """Return it."""
         if self.held:
             self._disk.free_bytes += self.size
             self.held = False
@@ -331,8 +314,8 @@ def _meta_of(data: bytes, metadata: TreeMetadata) -> SnapshotMeta:
 
 
 def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
-    """Open a node's store on a simulated disk, as ``open_member_store`` does on a directory.
-    Long work runs at once; only its answers come through ``post``."""
+    """Open a server's store on a simulated disk, as ``open_member_store`` does on a directory.
+    Worker jobs run immediately, and only their results go through ``post``."""
 
     def fresh() -> Identity:
         number = 1 + int.from_bytes(options.random_bytes(7), "big")
@@ -348,7 +331,7 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         log,
         f"boot {disk.boot}" if disk.tells_boots else "",
         lambda tree: StateMachine(tree, options.limits),
-        # The simulator's checkers say more about a log that has lost entries than a refusal.
+        # The simulator's checkers diagnose lost entries better than a refusal to start would.
         refuses_lost_entries=False,
     )
     space = SpaceGuard(

@@ -32,26 +32,26 @@ from coord.store.tables.write_behind import WriteBehind
 
 _HEADROOM_PER_BUFFER_BYTE: Final = 16
 _WORKER_WAIT_S: Final = 1.0
-"""How long a clean stop waits for a snapshot being copied, before leaving it behind."""
+"""How long ``close`` waits for the worker's job, such as a snapshot copy, before abandoning it."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreOptions:
-    """Whose store it is, and everything about it that can be set."""
+    """The id of the server that owns the store, and the store's settings."""
 
     node_id: NodeId
     random_bytes: Callable[[int], bytes]
-    """Makes the incarnation of a new directory."""
+    """The source of a new data directory's incarnation."""
     limits: ApplyLimits = field(default_factory=ApplyLimits)
     snapshots: SnapshotPolicy = field(default_factory=SnapshotPolicy)
     reserve_bytes: int = SPACE_RESERVE_BYTES
     quota_bytes: int = MAP_BYTES // 4
-    """Replicated bytes, without history, above which user writes are refused."""
+    """Client writes are refused once the replicated data, excluding history, reaches this size."""
     map_bytes: int = MAP_BYTES
-    """Size of the tree's sparse map, without history: what it can never outgrow. The log's is
-    larger."""
+    """The size of the tree's sparse memory map, before an allowance for history. The tree cannot
+    outgrow its map. The log's map is larger."""
     redo_half_bytes: int = REDO_HALF_BYTES
-    """Half of the log's redo file: whole blocks of 4 KiB."""
+    """The size of each half of the redo file, a multiple of 4 KiB."""
     allow_remote_file_system: bool = False
     write_buffer_bytes: int = WRITE_BUFFER_BYTES
 
@@ -81,34 +81,34 @@ class MemberStore:
         self.size_write_buffer()
 
     def attach(self, post: Callable[[Callable[[], None]], object], log_writer: LogWriter) -> None:
-        """Connect to the running node: ``post`` runs a call on its loop, from any thread. Before
-        the first snapshot is taken or received."""
+        """Connect the store to the running node, before any snapshot is taken or received. ``post``
+        schedules a call on the node's event loop from any thread."""
         self._worker = self._make_worker(post)
         self.snapshots.attach(self._worker, log_writer)
 
     @property
     def node_id(self) -> NodeId:
-        """The member whose directory this is."""
+        """The id of the server that owns the data directory."""
         return self.log.identity.node_id
 
     @property
     def incarnation(self) -> Incarnation:
-        """Random identity of this directory: a wiped disk comes back as somebody else."""
+        """The data directory's random id, which distinguishes a wiped server from the original."""
         return self.log.identity.incarnation
 
     @property
     def cluster_id(self) -> bytes | None:
-        """The cluster this node belongs to; None before it belongs to one."""
+        """The id of the server's cluster, or None before it bootstraps or joins one."""
         return self.log.cluster_id
 
     @property
     def machine(self) -> StateMachine:
-        """The tree; another object after an installation."""
+        """The state machine. Installing a snapshot replaces this object."""
         return self._recovery.machine
 
     @property
     def tree(self) -> WriteBehind:
-        """The tree's environment; another object after an installation."""
+        """The tree's environment. Installing a snapshot replaces this object."""
         return self._recovery.env
 
     @property
@@ -117,51 +117,52 @@ class MemberStore:
         return self._recovery.rebuilt_because
 
     def reader(self) -> TreeReader:
-        """A reader of the committed tree. After an installation, make another."""
+        """Create a reader of the committed tree. It is valid until a snapshot is installed."""
         return TreeReader(self._recovery.env)
 
     def is_empty(self) -> bool:
-        """Never part of a cluster: may found one, or join one."""
+        """Whether the server has never been in a cluster, and so may bootstrap or join one."""
         return self.log.is_empty()
 
     def bootstrap(self, cluster_id: bytes, membership: Membership) -> None:
-        """Found the cluster, durably: term 1 and the entry (1, 1) that holds the first
-        membership; every founder writes the same. Raises StorageError."""
+        """Durably write term 1 and the first entry, which holds the initial membership. Every
+        initial member writes the same entry. Raises StorageError."""
         _, first = bootstrap_entries(membership)
         self.log.bootstrap(cluster_id, first, membership)
         self._recovery.adopt_cluster()
 
     def join(self, cluster_id: bytes) -> None:
-        """Belong to a cluster that exists, durably; its leader sends the rest. Raises
-        StorageError."""
+        """Durably record that the server joins an existing cluster, whose leader will send the
+        data. Raises StorageError."""
         self.log.join(cluster_id)
         self._recovery.adopt_cluster()
 
     def compaction_limit(self) -> Index:
-        """The log may be cut before this entry (see SnapshotStore.compaction_limit)."""
+        """Entries before this index may be compacted. See ``SnapshotStore.compaction_limit``."""
         return self.snapshots.compaction_limit()
 
     def writes_allowed(self) -> bool:
-        """User writes may be taken: there is disk space and quota. Cheap."""
+        """Whether disk space and the quota allow client writes. The call is cheap."""
         return self.space.writes_allowed()
 
     def size_write_buffer(self) -> None:
-        """Shrink the buffer while disk space is short. A flush writes beside the pages that it
-        replaces, so larger flushes make the tree's file larger for good."""
+        """Shrink the write buffer while disk space is short. A flush needs free pages in addition
+        to those it replaces, so larger flushes grow the tree's file permanently."""
         fitting = max(MIB, self.space.headroom_bytes // _HEADROOM_PER_BUFFER_BYTE)
         self.tree.buffer_bytes = min(self._write_buffer_bytes, fitting)
 
     def invalidate_tree(self) -> None:
-        """The tree is wrong: the next start builds it anew. Raises StorageError."""
+        """Make the next start rebuild the tree. Raises StorageError."""
         self._recovery.invalidate()
 
     def wait_worker(self, timeout_s: float) -> bool:
-        """Wait for copying or checking that is under way; False if it still runs."""
+        """Wait for the worker's current job. Returns False if it is still running at the
+        timeout."""
         return self._worker is None or self._worker.wait(timeout_s)
 
     def close(self, *, clean: bool) -> None:
-        """Release everything; the log writer must have been closed. ``clean``: sync the tree and
-        record that, so that it is trusted after a reboot too. Raises StorageError."""
+        """Close the store. The log writer must be closed first. With ``clean``, the tree is synced
+        and marked clean, so that it need not be rebuilt after a reboot. Raises StorageError."""
         if self._closed:
             return
         self._closed = True

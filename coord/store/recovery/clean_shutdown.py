@@ -16,14 +16,14 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class FileIdentity(NamedTuple):
-    """Which file it is: a copy or a restored image is another one."""
+    """Identifies a file, to distinguish the original from a copy."""
 
     device: int
     inode: int
 
 
 def read_boot_id(path: Path = BOOT_ID) -> str:
-    """Names this boot of the machine; "" if it cannot be read, which no boot equals."""
+    """The kernel's id for this boot, or "" if it is unreadable. "" matches no boot."""
     try:
         return path.read_text("ascii").strip()
     except (OSError, UnicodeDecodeError):
@@ -33,10 +33,12 @@ def read_boot_id(path: Path = BOOT_ID) -> str:
 def why_unsafe(
     shutdown_marker: CleanShutdownMarker, file: FileIdentity | None, boot_id: str
 ) -> str | None:
-    """The reason not to open the tree, or None.
+    """The reason not to open the tree, or None. ``file`` identifies the file now at the tree's
+    path.
 
-    ``file``: what lies in the place of the tree's data file now. After a clean close the boot
-    does not matter: the file was synced.
+    The file must be the one that the marker names, because a copy may have been taken during a
+    write. A clean tree was synced, so it is safe after any reboot. A dirty tree is safe only within
+    the same boot, in which the page cache still holds its unsynced pages.
     """
     if file is None:
         return "the tree file is missing"

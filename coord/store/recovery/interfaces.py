@@ -16,19 +16,19 @@ from coord.store.tables.tree_metadata import TreeMetadata
 
 
 class TreeStorage(Protocol):
-    """The generations of the tree. A generation is built once, under a number never used."""
+    """Stores the generations of the tree. Each is built once, under a new number."""
 
     def identity(self, generation: int) -> FileIdentity | None:
-        """Which file holds this generation; None if there is none."""
+        """The identity of the generation's data file, or None if the file is missing."""
         ...
 
     def newest(self) -> int:
-        """The greatest generation of which anything exists; 0 if none does."""
+        """The highest generation on disk, or 0 if there is none."""
         ...
 
     def open(self, generation: int) -> Environment:
-        """Open a trusted generation for reading and writing, without syncing every commit.
-        Raises CorruptionError, StorageError."""
+        """Open a generation for reading and writing, without a sync on each commit. The caller must
+        know that it is safe to open. Raises CorruptionError, StorageError."""
         ...
 
     def make_empty(self, generation: int) -> None:
@@ -36,20 +36,22 @@ class TreeStorage(Protocol):
         ...
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:
-        """Make an environment from a kept snapshot, durably. Raises CorruptionError if its
-        checksum is wrong, StorageError."""
+        """Durably create a generation from a kept snapshot. Raises CorruptionError if the
+        snapshot's checksum is wrong, and StorageError for other failures."""
         ...
 
     def drop_others(self, generation: int, *, wait: bool) -> None:
-        """Remove every other generation. ``wait`` until their room is free, which may take long."""
+        """Remove every other generation. With ``wait``, block until their space is free, which can
+        take a long time."""
         ...
 
 
 class SnapshotStorage(Protocol):
-    """Snapshots: kept ones, which are verified, and arriving ones, which are not.
+    """Stores snapshots. A written or received snapshot counts as *kept* only after ``verify`` has
+    checked it and ``keep`` has been called.
 
-    ``write``, ``sync``, ``verify`` and ``keep`` may take seconds; they run on a worker thread, the
-    rest on the loop.
+    ``write``, ``sync``, ``verify`` and ``keep`` can take seconds and run on a worker thread, while
+    the event loop may call the other methods.
     """
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
@@ -57,39 +59,39 @@ class SnapshotStorage(Protocol):
         ...
 
     def read(self, checksum: bytes, offset: int, size: int) -> bytes | None:
-        """A piece of a kept snapshot; None if it is not here (any more)."""
+        """Read a chunk of a kept snapshot. Returns None if the snapshot is unavailable."""
         ...
 
     def check_sum(self, meta: SnapshotMeta) -> None:
-        """Read a kept snapshot to its end. Raises CorruptionError if it has changed,
-        StorageError."""
+        """Read a whole kept snapshot and check its SHA-256. Raises CorruptionError on a mismatch,
+        and StorageError for other failures."""
         ...
 
     def write(self, env: Environment, txn: ReadTxn) -> SnapshotMeta:
-        """Write the state that ``txn`` sees as a snapshot that is durable and not verified.
-        Raises StorageError."""
+        """Durably write the state that ``txn`` sees as an unverified snapshot. Raises
+        StorageError."""
         ...
 
     def arrived(self, checksum: bytes) -> int:
-        """Bytes present of the arriving snapshot with that checksum."""
+        """The number of bytes received so far of the snapshot with this checksum."""
         ...
 
     def append(self, checksum: bytes, data: bytes) -> None:
-        """Add to an arriving snapshot; any other one that was arriving is dropped. Raises
+        """Append to a snapshot being received, and delete any other partial one. Raises
         StorageError."""
         ...
 
     def sync(self, checksum: bytes) -> None:
-        """Make an arrived snapshot durable. Raises StorageError."""
+        """Make a received snapshot durable. Raises StorageError."""
         ...
 
     def verify(self, meta: SnapshotMeta) -> TreeMetadata:
-        """Check a snapshot that was written or has arrived, and that it is what ``meta`` says.
-        Raises CorruptionError."""
+        """Check that a written or received snapshot is intact and matches ``meta``. Raises
+        CorruptionError."""
         ...
 
     def keep(self, meta: SnapshotMeta) -> None:
-        """Let a verified snapshot count from now on, durably. Raises StorageError."""
+        """Durably add a verified snapshot to the kept ones. Raises StorageError."""
         ...
 
     def discard(self, checksum: bytes) -> None:
@@ -97,7 +99,7 @@ class SnapshotStorage(Protocol):
         ...
 
     def discard_others(self, checksums: Collection[bytes]) -> None:
-        """Remove all arriving snapshots but these."""
+        """Remove all partly received snapshots except those with these checksums."""
         ...
 
     def drop(self, meta: SnapshotMeta) -> None:

@@ -26,7 +26,7 @@ from coord.store.engine.durability import sync_data
 from coord.store.tables.tree_metadata import TreeMetadata
 
 SNAPSHOT_FORMAT: Final = 1
-"""Raised when an older version could not read the file."""
+"""Increment this for any change that older releases cannot read."""
 
 _MAGIC: Final = b"coordSN1"
 _TAIL: Final = struct.Struct(">8sQ")
@@ -36,7 +36,7 @@ _CHUNK_BYTES: Final = 1 << 20
 
 
 def encode_descriptor(metadata: TreeMetadata, image_bytes: int) -> bytes:
-    """The block behind an image of ``image_bytes``, without the SHA-256 that ends the file."""
+    """The bytes that follow an image of ``image_bytes``, up to the final SHA-256."""
     packed: bytes = msgpack.packb([SNAPSHOT_FORMAT, image_bytes, metadata.to_list()])
     size = len(packed) + _TAIL.size + _SHA_BYTES
     padding = -(image_bytes + size) % _PAGE
@@ -44,13 +44,13 @@ def encode_descriptor(metadata: TreeMetadata, image_bytes: int) -> bytes:
 
 
 def seal_snapshot(image: bytes, metadata: TreeMetadata) -> bytes:
-    """A whole snapshot file as bytes, for the in-memory twin."""
+    """Build a complete snapshot file in memory, for the simulated disk."""
     body = image + encode_descriptor(metadata, len(image))
     return body + hashlib.sha256(body).digest()
 
 
 def checksum_of(data: bytes) -> bytes:
-    """What a sealed snapshot says of itself."""
+    """The SHA-256 stored at the end of a snapshot. It is not verified."""
     return data[-_SHA_BYTES:]
 
 
@@ -58,7 +58,7 @@ class SnapshotFile:
     """An open snapshot file, read with ``pread`` so that several transfers can share it."""
 
     def __init__(self, path: Path) -> None:
-        """Read the description; the content is not checked. Raises CorruptionError,
+        """Open the file and read its metadata, without verifying the image. Raises CorruptionError,
         NewerFormatError, StorageError."""
         self.path = path
         try:
@@ -84,12 +84,12 @@ class SnapshotFile:
         try:
             return image_bytes, _decode_descriptor(str(self.path), block, image_bytes)
         except NewerFormatError:
-            self.check_sum()  # A flipped bit may say so too.
+            self.check_sum()  # A corrupt version number can look like a newer format.
             raise
 
     @property
     def meta(self) -> SnapshotMeta:
-        """What raft says about it."""
+        """The description that Raft uses for this snapshot."""
         metadata = self.metadata
         return SnapshotMeta(
             metadata.index, metadata.term, metadata.membership, self.checksum, self.length
@@ -103,13 +103,13 @@ class SnapshotFile:
             raise StorageError(f"{self.path}: {error.strerror}") from error
 
     def check_sum(self) -> None:
-        """Read it all and raise CorruptionError unless the SHA-256 at its end is right."""
+        """Read the whole file and raise CorruptionError if its SHA-256 does not match."""
         digest = hashlib.sha256()
         _feed(digest, self, self.length - _SHA_BYTES)
         self._compare(digest.digest())
 
     def copy_image(self, fd: int) -> None:
-        """Write the image to ``fd``, checking the SHA-256 on the way. Raises CorruptionError,
+        """Copy the image to ``fd`` and verify the SHA-256 in the same pass. Raises CorruptionError,
         StorageError."""
         digest = hashlib.sha256()
         try:
@@ -127,15 +127,14 @@ class SnapshotFile:
             )
 
     def close(self) -> None:
-        """Close the file."""
         os.close(self._fd)
 
 
 def write_snapshot(path: Path, image: BinaryIO, metadata: TreeMetadata) -> None:
-    """Write an image as it is read; describe it, seal it with its SHA-256, make it durable.
+    """Durably write a snapshot file from the stream ``image`` and its metadata. Raises OSError.
 
-    The disk gets it piece by piece: a commit of the log waits behind one of them, and not behind
-    all that a flush at the end would have to write. Raises OSError.
+    Each chunk is synced separately. A log commit on the same disk then waits behind one chunk at
+    most, instead of behind a sync of the whole file.
     """
     digest = hashlib.sha256()
     with path.open("wb") as file:
@@ -154,7 +153,8 @@ def _write_durably(file: BinaryIO, data: bytes) -> None:
 
 
 def open_sealed(name: str, data: bytes) -> tuple[bytes, TreeMetadata, bytes]:
-    """Image, description and checksum of a snapshot held in memory. Raises CorruptionError."""
+    """Verify a snapshot held in memory, and return its image, metadata and checksum. Raises
+    CorruptionError."""
     tail_at = len(data) - _TAIL.size - _SHA_BYTES
     if tail_at < 0 or data[tail_at : tail_at + len(_MAGIC)] != _MAGIC:
         raise CorruptionError(f"{name}: not a coord snapshot, or truncated")
@@ -186,8 +186,8 @@ def _decode_descriptor(name: str, block: bytes, image_bytes: int) -> TreeMetadat
 
 
 def _feed(digest: Any, file: SnapshotFile, end: int, fd: int | None = None) -> None:
-    """Hash, and copy to ``fd`` if given, the first ``end`` bytes. Large reads, and hashing drops
-    the interpreter's lock, so the loop goes on meanwhile."""
+    """Hash the first ``end`` bytes, and copy them to ``fd`` if it is given. Reading and hashing
+    large chunks releases the interpreter lock, so the event loop keeps running."""
     offset = 0
     while offset < end:
         chunk = file.read(offset, min(_CHUNK_BYTES, end - offset))

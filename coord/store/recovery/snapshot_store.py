@@ -41,23 +41,24 @@ OnInstalled = Callable[[BaseException | None], None]
 
 @dataclass(frozen=True, slots=True)
 class SnapshotPolicy:
-    """When to take one and how much log to keep."""
+    """When to take a snapshot, and how much of the log to keep."""
 
     log_bytes_min: int = SNAPSHOT_LOG_BYTES_MIN
-    """Take one when the log has grown by more than this and by more than the tree's size."""
+    """A snapshot is due when the log has grown by more than both this and the tree's size."""
     log_entries_kept: int = LOG_ENTRIES_KEPT_MIN
     """A follower this many entries behind still catches up from the log."""
     log_bytes_kept_max: int = LOG_BYTES_KEPT_MAX
-    """Unless they take more than this."""
+    """Limits the total size of the entries that ``log_entries_kept`` retains."""
     log_behind_transfer_bytes_max: int = 4 << 30
-    """The log behind a snapshot being sent is kept up to this size."""
+    """The entries after a snapshot that is being sent are kept while they fit in this size."""
     delay_eighths: int = 0
-    """How much more the log must have grown, in eighths. Logs grow alike on all members: with one
-    delay they would all take their snapshots at the same moment."""
+    """Raises the snapshot threshold by this many eighths. Logs grow at the same rate on all
+    members, so with equal thresholds they would all take snapshots at once."""
 
 
 class SnapshotStore:
-    """Verified snapshots of this node. All methods run on the loop."""
+    """Manages a server's verified snapshots. All methods but ``verify_arrived`` run on the event
+    loop."""
 
     def __init__(
         self,
@@ -79,14 +80,16 @@ class SnapshotStore:
         self._checks_to_retry = 0
         self._tree_bytes = 0
         self._sent: set[bytes] = set()
-        """Checksums of snapshots read from since one was last taken: they are being sent."""
+        """Checksums of the snapshots that were read for sending since the last ``_prune``."""
         self._sent_before: set[bytes] = set()
-        """The same, of the round before: they stay until the next one is taken."""
+        """The previous value of ``_sent``. These snapshots count as in use until the next
+        ``_prune``."""
         self._received: set[bytes] = set()
-        """Checksums of snapshots that somebody has sent since one was last taken."""
+        """Checksums of the snapshots for which chunks have arrived since the last ``_prune``."""
         self._waiting: Callable[[], None] | None = None
         self._kept: tuple[SnapshotMeta, ...] = ()
-        """What the loop goes by. The shelf may be a step ahead, on the worker thread."""
+        """The event loop's view of the kept snapshots. The worker thread may already have added
+        another to the storage."""
         self._note_kept()
         self._level = self._searched = self._needed_at = 0
         self._note_level()
@@ -106,7 +109,7 @@ class SnapshotStore:
 
     @property
     def is_busy(self) -> bool:
-        """One is being taken or installed."""
+        """Whether a snapshot is being taken or installed."""
         return self._busy
 
     def newest(self) -> SnapshotMeta | None:
@@ -116,12 +119,17 @@ class SnapshotStore:
     # --- taking ---------------------------------------------------------------------------------
 
     def should_take(self) -> bool:
-        """The log has outgrown the last snapshot or the free space, or space is short and the tree
-        has become smaller than its snapshot, or an older release could replay the log."""
+        """Whether a snapshot is due.
+
+        It is due when the log's growth exceeds the policy's threshold or a quarter of the disk's
+        headroom, when space is short and a new snapshot would be smaller than the newest, or when
+        ``_note_level`` has asked for one. After a failure, ``_put_off`` delays the next attempt.
+        """
         grown, space = self._log.log_bytes(), self._space
         self._note_level()
         if self._retry_at_bytes and space.disk_is_short:
-            # Writes are refused, so the log will not grow, and only a snapshot may end that.
+            # Refused writes cannot grow the log to the retry threshold, and only a snapshot may end
+            # the shortage. Retry after a number of checks instead.
             self._checks_to_retry -= 1
             if self._checks_to_retry <= 0:
                 self._retry_at_bytes = 0
@@ -145,8 +153,12 @@ class SnapshotStore:
         return self._kept[0].index if self._kept else 0
 
     def _note_level(self) -> None:
-        """Ask for a snapshot if a released leader has raised the feature level without a barrier.
-        An older release that rebuilds the tree then starts from that snapshot, and refuses it."""
+        """Ask for a snapshot if a leader of an older release raised the feature level without a
+        barrier.
+
+        After a downgrade, an older release that rebuilds the tree then starts from that snapshot
+        and refuses it, instead of replaying entries of a level that it does not support.
+        """
         machine = self._recovery.machine
         if machine.feature_level != self._level:
             first = max(self._searched, self._newest_index() + 1, self._log.first_index())
@@ -155,17 +167,18 @@ class SnapshotStore:
         self._level, self._searched = machine.feature_level, machine.applied_index
 
     def take(self, on_done: OnTaken, *, flush: bool = True) -> bool:
-        """Snapshot what is committed now, or without ``flush`` what the tree's file holds. False if
-        one is being taken or installed.
+        """Start a snapshot of the tree. Returns False if one is already being taken or installed.
 
-        Copying runs on a worker thread under a read transaction, the check in a child process;
-        ``on_done`` gets the verified snapshot, or the reason why there is none.
+        Without ``flush``, the snapshot omits changes that are not yet in the tree's file. A worker
+        thread copies the tree under a read transaction, and a child process verifies the copy.
+        ``on_done`` gets the verified snapshot or the error.
         """
         if self._busy:
             return False
-        # The log and the tree grow during the copy, and must not find the disk full.
+        # Leave room for the log and the tree to grow during the copy.
         ample = 2 * (self._recovery.env.used_bytes() + self._space.reserve_bytes)
-        # Deleted space returns with a delay, so it must not be measured again here.
+        # Deleted files free their space with a delay, so do not measure again after ``make_room``
+        # has succeeded.
         fits = not self._space.shortage(ample) or self.make_room()
         shortage = "" if fits else self._shortage()
         if shortage:
@@ -191,7 +204,8 @@ class SnapshotStore:
                 storage.keep(meta)
                 return meta
             finally:
-                # Unless it was kept: neither damage nor a check that could not be made leaves it.
+                # Remove the draft if it was redundant, corrupt or could not be verified. This has
+                # no effect on a kept snapshot.
                 storage.discard(meta.checksum)
 
         def done(outcome: SnapshotMeta | CoordError) -> None:
@@ -210,8 +224,11 @@ class SnapshotStore:
         return self._space.shortage(self._recovery.env.used_bytes())
 
     def make_room(self) -> bool:
-        """Delete the older snapshots if a new one then fits: without it the log only grows. One
-        that is being sent goes only if it must. Returns whether a new one fits."""
+        """Delete the older snapshots if a new one then fits, and return whether it does.
+
+        Without a new snapshot, the log can never be compacted. A snapshot that is being sent is
+        deleted only if deleting the others is not enough.
+        """
         if self._busy:
             return False
         older, in_use = self._kept[1:], self._sent | self._sent_before
@@ -225,14 +242,17 @@ class SnapshotStore:
         return False
 
     def _put_off(self) -> None:
-        """Try again when the log has grown once more, not at every look; but for want of room, as
-        soon as there is some: a full disk refuses the writes that the log would grow by."""
+        """After a failed snapshot, delay the retry until the log has grown by ``log_bytes_min``.
+
+        There is no delay if space is short. A full disk refuses writes, so the log would never grow
+        that much.
+        """
         grown = self._log.log_bytes() + self._policy.log_bytes_min
         self._retry_at_bytes = 0 if self._shortage() else grown
         self._checks_to_retry = RETRY_CHECKS
 
     def _prune(self) -> None:
-        """Keep the last two, and what somebody still reads or sends."""
+        """Delete all snapshots except the newest two and those being sent or received."""
         self._sent_before, self._sent = self._sent, set()
         for meta in self._storage.kept()[KEPT:]:
             if meta.checksum not in self._sent_before:
@@ -242,18 +262,18 @@ class SnapshotStore:
         self._note_kept()
 
     def _note_kept(self) -> None:
-        # One that arrived and was not installed before a crash is ahead of this node: it neither
-        # covers this node's log nor is this node's to send.
+        # A crash between receiving and installing leaves a snapshot that is ahead of the tree. It
+        # must neither justify compacting this server's log nor be sent to others.
         applied = self._recovery.machine.applied_index
         self._kept = tuple(meta for meta in self._storage.kept() if meta.index <= applied)
         self._log.set_snapshot(self.newest())
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
-        """Every verified snapshot, newest first."""
+        """The verified snapshots that are not ahead of the tree, newest first."""
         return self._kept
 
     def drop_damaged(self, meta: SnapshotMeta) -> None:
-        """This one is no longer what it was when it was verified. Nobody is sent it any more."""
+        """Delete a snapshot that has become corrupt since it was verified."""
         self._storage.drop(meta)
         self._note_kept()
 
@@ -264,9 +284,12 @@ class SnapshotStore:
         self._note_kept()
 
     def compaction_limit(self) -> Index:
-        """The log may be cut before this entry: what the *older* of the last two snapshots
-        covers (so that both can rebuild the tree), less the entries always kept, less what
-        follows a snapshot being sent."""
+        """The index before which the log may be compacted.
+
+        The log keeps the entries after the older of the two newest snapshots, so that the tree can
+        be rebuilt even if the newer one is corrupt. Within the policy's limits, it also keeps its
+        newest entries and those after a snapshot that is being sent.
+        """
         kept = self._kept
         first = self._log.first_index()
         if not kept:
@@ -280,7 +303,8 @@ class SnapshotStore:
         return max(first, Index(limit))
 
     def _first_always_kept(self) -> int:
-        """Of the newest entries, which stay whatever snapshots cover."""
+        """The first of the newest entries, which are kept for slow followers even if snapshots
+        cover them."""
         log, policy = self._log, self._policy
         last = log.last_index()
         newest = range(max(log.first_index(), last - policy.log_entries_kept + 1), last + 1)
@@ -291,17 +315,17 @@ class SnapshotStore:
     # --- sending and receiving ------------------------------------------------------------------
 
     def read_chunk(self, checksum: bytes, offset: int, size: int) -> bytes | None:
-        """A piece of a verified snapshot; None if it is gone."""
+        """Read a chunk of a verified snapshot for sending. Returns None if it is unavailable."""
         data = self._storage.read(checksum, offset, size)
         if data is not None:
             self._sent.add(checksum)
         return data
 
     def receive_chunk(self, meta: SnapshotMeta, offset: int, data: bytes) -> int:
-        """Store a piece; returns the offset wanted next (``meta.length``: complete).
+        """Store a chunk and return the offset wanted next, which is ``meta.length`` at the end.
 
-        A piece that does not continue what is here is ignored, so that a transfer resumes where
-        it stopped, across restarts too. Raises CorruptionError, StorageError.
+        A chunk that does not start at the end of the partial file is ignored. The transfer thus
+        resumes where it stopped, even after a restart. Raises CorruptionError, StorageError.
         """
         if len(meta.checksum) != _CHECKSUM_BYTES or not 0 <= offset <= meta.length:
             raise CorruptionError("the announced snapshot has invalid metadata")
@@ -323,15 +347,21 @@ class SnapshotStore:
     # --- installing -----------------------------------------------------------------------------
 
     def install(self, meta: SnapshotMeta, on_done: OnInstalled) -> None:
-        """Replace log and tree by a snapshot that has arrived whole.
+        """Replace the log and the tree with a completely received snapshot.
 
-        (1) verify it and make it durable; (2) one log transaction: marker, the log discarded
-        unless it holds the snapshot's last entry, the next tree generation, dirty; (3) build and
-        open that generation. A start after a crash finds what (2) recorded and goes on with (3).
+        1. Sync and verify the snapshot, and add it to the kept ones.
+        2. In one log transaction, restart the log after the snapshot (see ``RaftLog._install``) and
+           record the next tree generation as dirty and without a file.
+        3. Build that generation, record its file in the clean-shutdown marker, and use it.
 
-        Until ``on_done`` no entry may be written. It gets None; a CorruptionError if the file is
-        bad (then nothing has changed, and it was dropped); any other error is fatal. The old tree
-        stays open until ``on_done`` has returned.
+        Step 2 is the commit point. It may discard the log, so the snapshot must be durable first.
+        After a crash before step 2, the old log and tree still match. After a later crash, startup
+        finds a generation without a file and rebuilds the tree from the snapshot.
+
+        No entry may be written until ``on_done`` is called, with None on success. A
+        CorruptionError, ForeignDataError or NewerFormatError from step 1 means that the file was
+        rejected and deleted, and nothing else has changed. Any other error is fatal. The old tree
+        stays open until ``on_done`` returns.
         """
         if self._busy:
             self._waiting = lambda: self.install(meta, on_done)
@@ -353,18 +383,18 @@ class SnapshotStore:
         assert self._worker is not None, "attach comes first"
         self._worker.run(job, done)
 
-    # --- what an installation needs -------------------------------------------------------------
+    # --- used by _Installation --------------------------------------------------------------------
 
     def verify_arrived(self, meta: SnapshotMeta) -> SnapshotMeta:
-        """Step 1, on the worker thread. Raises CorruptionError, ForeignDataError,
+        """Step 1 of ``install``, on the worker thread. Raises CorruptionError, ForeignDataError,
         NewerFormatError, StorageError."""
         storage = self._storage
         if any(kept.checksum == meta.checksum for kept in storage.kept()):
             return meta
         try:
             if storage.arrived(meta.checksum) != meta.length:
-                # While the installation waited for the log's disk, snapshots were taken and what
-                # nobody added to was removed.
+                # Local snapshots can be taken while the installation waits for log writes, and
+                # ``_prune`` then deletes a received file that has stopped growing.
                 raise CorruptionError("the received snapshot is missing or incomplete")
             storage.sync(meta.checksum)
             metadata = storage.verify(meta)
@@ -378,13 +408,12 @@ class SnapshotStore:
         return meta
 
     def submit(self, write: LogWrite, on_done: Callable[[BaseException | None], None]) -> None:
-        """Write the log through the node's one writer."""
+        """Submit a write to the server's log writer."""
         assert self._log_writer is not None, "attach comes first"
         self._log_writer.submit(write, on_done)
 
     @property
     def recovery(self) -> TreeRecovery:
-        """The tree to be replaced."""
         return self._recovery
 
     def run(
@@ -396,17 +425,17 @@ class SnapshotStore:
         self._run(job, done)
 
     def installed(self) -> None:
-        """The tree is the snapshot's now."""
+        """End an installation that has replaced the tree."""
         self._prune()
         self._finish()
 
     def not_installed(self) -> None:
-        """The snapshot was refused."""
+        """End an installation that failed in step 1."""
         self._finish()
 
 
 class _Installation:
-    """One run of the three steps, as a chain of callbacks."""
+    """The steps of ``SnapshotStore.install``, as a chain of callbacks."""
 
     def __init__(self, store: SnapshotStore, meta: SnapshotMeta, on_done: OnInstalled) -> None:
         self._store = store
@@ -439,7 +468,7 @@ class _Installation:
 
     def _built(self, outcome: SnapshotMeta | CoordError) -> None:
         if isinstance(outcome, CoordError):
-            # The log has already been replaced: from here on there is no way back.
+            # Step 2 cannot be undone, so report the error as a fatal StorageError.
             self._on_done(StorageError(f"the verified snapshot cannot be installed: {outcome}"))
             return
         shutdown_marker = self._store.recovery.completed(self._generation)

@@ -24,26 +24,28 @@ RESERVE_FILE: Final = "reserve"
 _LOOK_EVERY_CALLS: Final = 256
 _LOOK_EVERY_BYTES: Final = 4 * MIB
 _FREED_PER_CALL_BYTES: Final = 16 * MIB
-"""A large file's space returns some time after its name has gone. There is a call every tick."""
+"""The assumed rate at which a deleted file's space becomes free, for each call of
+``writes_allowed``. There is a call every tick."""
 _HEADROOM_PER_LOG_BYTE: Final = 16
-"""A write is stored in the log, the tree and two snapshots, a small one with much overhead."""
+"""The disk space that one byte of log may need. A write is stored in the log, the tree and two
+snapshots, and a small write has a large overhead."""
 
 
 class Reserve(Protocol):
-    """Disk space held back."""
+    """Preallocated disk space that can be released when the disk fills."""
 
     size: int
     held: bool
 
     def make(self) -> None:
-        """Allocate it; without success (``held`` stays False) if that cannot be done now."""
+        """Try to allocate the space. On failure, ``held`` stays False."""
 
     def give_up(self) -> None:
         """Return the space to the file system."""
 
 
 class ReserveFile:
-    """A file that holds disk space to be given up in need."""
+    """A ``Reserve`` that is a file in the data directory."""
 
     def __init__(self, directory: Path, size: int) -> None:
         self.size = size
@@ -51,7 +53,7 @@ class ReserveFile:
         self.held = self._path.exists() and self._path.stat().st_size == size
 
     def make(self) -> None:
-        """Allocate it; without success if the disk has no room or the process no descriptor."""
+        """Try to allocate the file. This fails silently if space or descriptors have run out."""
         try:
             with self._path.open("wb") as file:
                 allocate(file.fileno(), self.size)
@@ -60,19 +62,21 @@ class ReserveFile:
             self.give_up()
 
     def give_up(self) -> None:
-        """Return the space to the file system."""
         with contextlib.suppress(FileNotFoundError):
             self._path.unlink()
         self.held = False
 
 
 class SpaceGuard:
-    """Answers ``writes_allowed`` at almost no cost; looks at the disk now and then.
+    """Answers ``writes_allowed`` cheaply, by measuring the disk only occasionally.
 
-    ``free_bytes``: what the file system has left. ``written_bytes``: what the log has written so
-    far, a number that only grows. ``replicated_bytes``: what counts against the quota.
-    ``unflushed_bytes``: accepted writes that will take disk space at the next flush.
-    ``snapshot_bytes``: what snapshots take on the disk, including one that is being written.
+    The constructor takes functions that return current sizes:
+
+    - ``free_bytes``: the file system's free space
+    - ``written_bytes``: a counter of the bytes written to the log
+    - ``replicated_bytes``: the data that counts against the quota
+    - ``unflushed_bytes``: accepted writes that will take disk space at the next flush
+    - ``snapshot_bytes``: the snapshots on disk, including one that is being written
     """
 
     def __init__(
@@ -91,7 +95,8 @@ class SpaceGuard:
         self.worth_a_snapshot_bytes = reserve.size // 4
         """A snapshot that is taken to make room must free more than this."""
         self.headroom_bytes = 0
-        """What is free beyond the needs of snapshots and the reserve. Negative: what is missing."""
+        """The free space beyond what snapshots and the reserve need. It is negative in a
+        shortage."""
         self._snapshot_bytes = snapshot_bytes
         self._stored = 0
         self._available = 0
@@ -106,16 +111,20 @@ class SpaceGuard:
         self._calls = 0
         self._seen_bytes = self._first_bytes = written_bytes()
         self.free_bytes = 0
-        """What the file system had left at the last look."""
+        """The file system's free space at the last measurement."""
         self.reason = ""
-        """Why user writes are refused; "" while they are allowed."""
+        """Why client writes are refused, or "" while they are allowed."""
         self.disk_is_short = False
-        """Less is free than the reserve, whatever the quota says."""
+        """Whether there is too little space for the reserve or the next snapshot. The quota does
+        not affect this."""
         self.look()
 
     def writes_allowed(self) -> bool:
-        """User writes may be appended. Looks at the disk every few MiB or few hundred calls, and
-        at every call while refusing, so that it resumes by itself."""
+        """Whether client writes may be appended.
+
+        The disk is measured every few MiB or few hundred calls, and more often as headroom shrinks.
+        While writes are refused, every call measures it, so that they resume when space returns.
+        """
         self._calls += 1
         self._deletion_calls -= 1
         written = self._written_bytes() - self._seen_bytes
@@ -151,13 +160,13 @@ class SpaceGuard:
         return self._quota_bytes is not None and self._replicated_bytes() >= self._quota_bytes
 
     def shortage(self, size: int) -> str:
-        """Why ``size`` bytes beside the log and the tree would be too many; "" if there is room.
-        Half the size of the reserve must stay free, or the reserve itself would go for them."""
+        """Describe the shortage if ``size`` more bytes do not fit on the disk, or return "". Half
+        the reserve's size must stay free, because the reserve is released below that."""
         free, needed = self._free_bytes(), size + self._reserve.size // 2
         return "" if free >= needed else f"disk: {free} bytes free, {needed} needed"
 
     def look(self) -> None:
-        """Ask the file system now."""
+        """Measure the disk, release or allocate the reserve, and update ``reason``."""
         self._calls = 0
         before, self._seen_bytes = self._seen_bytes, self._written_bytes()
         reserve = self._reserve
@@ -184,8 +193,13 @@ class SpaceGuard:
             self.reason = ""
 
     def _measure_headroom(self, free: int, written: int) -> None:
-        """A snapshot is written beside the newest one, and its successor beside it. Older ones
-        can be deleted. ``written``: log bytes since the last look, which the tree may take too."""
+        """Update ``headroom_bytes``. ``written`` is the log's growth since the last measurement.
+
+        At most two snapshots must exist at once, and older ones can be deleted, so the space of
+        stored snapshots counts as available. A deleted snapshot frees its space with a delay. Until
+        then, the estimate is at least the previous one less twice ``written``, because the log and
+        the tree may both have grown by that much.
+        """
         stored = self._snapshot_bytes()
         if stored < self._stored:
             self._deletion_calls = (self._stored - stored) // _FREED_PER_CALL_BYTES
@@ -198,17 +212,18 @@ class SpaceGuard:
 
 
 def _snapshots_need(newest_bytes: int, tree_bytes: int) -> int:
-    """The space for the next snapshot and for its larger neighbour, the newest or the one after."""
+    """The space for the next snapshot, plus the larger of its predecessor and its successor."""
     return max(newest_bytes, tree_bytes) + tree_bytes
 
 
 def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
-    """Reads the size of a directory's snapshots and drafts, but not of those being received."""
+    """Return a function that reads the total size of the snapshots and drafts in ``directory``.
+    Snapshots that are being received do not count."""
     last = 0
 
     def read() -> int:
         nonlocal last
-        # The last answer stands if a file has just been renamed, or no descriptor is free.
+        # Keep the previous result if a file has just been renamed or no descriptor is free.
         with contextlib.suppress(OSError):
             last = sum(it.stat().st_size for it in directory.iterdir() if it.suffix != ".part")
         return last
@@ -217,7 +232,7 @@ def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
 
 
 def free_bytes_of(directory: Path) -> Callable[[], int]:
-    """Reads what an unprivileged process may still write to a directory's file system."""
+    """Return a function that reads the space available to unprivileged users in ``directory``."""
 
     def read() -> int:
         found = os.statvfs(directory)

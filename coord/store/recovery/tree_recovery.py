@@ -27,9 +27,10 @@ NO_TREE_YET: Final = "no tree exists yet"
 
 
 class TreeRecovery:
-    """The open tree and its trust record.
+    """Owns the open tree and maintains its clean-shutdown marker.
 
-    Invariant: while a tree is open, the durable trust record names its file and says *dirty*.
+    Invariant: while a tree is open, the durable marker is dirty. It names the tree's file, unless
+    the tree was invalidated or is being replaced.
     """
 
     def __init__(
@@ -43,12 +44,11 @@ class TreeRecovery:
         doubt: str = "",
         refuses_lost_entries: bool = True,
     ) -> None:
-        """Open or rebuild. ``doubt``: why the tree is not to be opened whatever the trust record
-        says. ``refuses_lost_entries``: a sound tree that has applied what the log does not hold
-        proves that the log has lost it.
+        """Open the tree, or rebuild it if that is unsafe.
 
-        Raises CorruptionError if the tree can neither be opened nor rebuilt, or by that proof;
-        StorageError.
+        A nonempty ``doubt`` is a reason to rebuild regardless of the marker. Raises CorruptionError
+        if the tree can be neither opened nor rebuilt, or, with ``refuses_lost_entries``, if a valid
+        tree proves that the log has lost entries. Raises StorageError for other failures.
         """
         self._tree_storage = tree_storage
         self._snapshot_storage = snapshot_storage
@@ -70,13 +70,17 @@ class TreeRecovery:
 
     @property
     def generation(self) -> int:
-        """Number of the tree in use."""
+        """The tree generation that the clean-shutdown marker names."""
         return self._log.shutdown_marker.generation
 
     # --- at start -------------------------------------------------------------------------------
 
     def _open_if_safe(self) -> str | None:
-        """Open the tree of the trust record; the reason if that cannot be done."""
+        """Open and check the tree that the marker names. Returns the reason to rebuild it, or None.
+
+        The marker is durably set to dirty before the tree is opened. Otherwise a power loss could
+        leave a partly written tree that is still marked clean.
+        """
         shutdown_marker = self._log.shutdown_marker
         if shutdown_marker.generation == 0:
             return NO_TREE_YET
@@ -115,7 +119,11 @@ class TreeRecovery:
         return None
 
     def _refuse_lost_entries(self, machine: StateMachine) -> None:
-        """Nothing is applied before it is durable, and this tree is what was applied."""
+        """Raise CorruptionError if this valid tree has applied an entry that the log has lost.
+
+        Rebuilding the tree would hide the loss. The server may have acknowledged the entry, and
+        could then help to elect a leader that lacks it (Raft paper, section 5.4.1).
+        """
         if not self._refuses_lost_entries or machine.cluster_id != self._log.cluster_id:
             return
         lost = self._log.lost_since(Index(machine.applied_index), Term(machine.applied_term))
@@ -123,7 +131,8 @@ class TreeRecovery:
             raise CorruptionError(lost)
 
     def _why_beside_log(self, machine: StateMachine) -> str | None:
-        """The tree must stand at a place that the log knows."""
+        """The reason why the tree does not match the log, or None. Replay continues from the tree's
+        applied index, so the log must have that index with the same term."""
         log, applied = self._log, Index(machine.applied_index)
         before, last = log.first_index() - 1, log.last_index()
         if not before <= applied <= last:
@@ -139,18 +148,22 @@ class TreeRecovery:
         return None
 
     def _rebuild(self, reason: str) -> str:
-        """Build a new generation from the newest snapshot that fits the log, or from nothing if
-        the log reaches back to its first entry; the rest is applied from the log. Returns the
-        reason, with what was found on the way."""
+        """Build a new generation from the newest intact snapshot that matches the log.
+
+        Without such a snapshot, the tree starts empty, which requires a log that starts at entry 1.
+        The node applies the remaining entries later. The marker names no file until the new one is
+        durable, so a crash only repeats the rebuild. Returns ``reason``, extended with the errors
+        of any corrupt snapshots.
+        """
         log = self._log
         generation = max(self.generation, self._tree_storage.newest()) + 1
         log.write_shutdown_marker(self.announced(generation))
         for meta in self._snapshot_storage.kept():
             if log.term(meta.index) != meta.term:
-                continue  # the log does not reach it, reaches back beyond it, or disagrees
+                continue  # The snapshot is outside the log's range or has another term.
             try:
-                # A tree that nothing can replace stays, for whoever wants to look into it. One that
-                # is being replaced goes first: there may be no room for both.
+                # Verify the snapshot first, so that the old tree remains for inspection if nothing
+                # can replace it. Then delete the old tree, because both may not fit on the disk.
                 self._snapshot_storage.check_sum(meta)
                 self._tree_storage.drop_others(generation, wait=True)
                 self._tree_storage.make_from(generation, meta)
@@ -185,7 +198,7 @@ class TreeRecovery:
             raise CorruptionError(f"the tree that was just built cannot be used: {reason}")
 
     def adopt_cluster(self) -> None:
-        """A tree that has applied nothing takes the cluster's identity from the log."""
+        """Give the tree the log's cluster id, if the tree has none yet."""
         cluster_id = self._log.cluster_id
         if cluster_id is not None and not self.machine.cluster_id:
             self.machine.adopt_cluster(cluster_id, FIRST_HISTORY)
@@ -193,24 +206,26 @@ class TreeRecovery:
     # --- while running --------------------------------------------------------------------------
 
     def announced(self, generation: int) -> CleanShutdownMarker:
-        """Trust record of a generation that is about to be built: nothing to open yet."""
+        """The marker for a generation that is about to be built. It names no file, so a restart
+        rebuilds the tree."""
         return CleanShutdownMarker(False, self._boot_id, 0, 0, generation)
 
     def completed(self, generation: int) -> CleanShutdownMarker:
-        """Trust record of a generation that is whole on disk and about to be written."""
+        """The dirty marker for a generation whose file is complete and durable."""
         file = self._tree_storage.identity(generation)
         assert file is not None, "a generation that was built has a file"
         return CleanShutdownMarker(False, self._boot_id, file.device, file.inode, generation)
 
     def build(self, generation: int, meta: SnapshotMeta) -> None:
-        """Make a generation from a kept snapshot and load it; on a worker thread, because loading
-        many sessions takes seconds. Raises CorruptionError, StorageError."""
+        """Create a generation from a kept snapshot and load it. This runs on a worker thread,
+        because loading many sessions takes seconds. Raises CorruptionError, StorageError."""
         self._tree_storage.make_from(generation, meta)
         self._next = self._load(generation)
 
     def replace(self) -> Environment:
-        """Use the generation that the trust record now names. Returns the old environment, to be
-        closed once nobody reads it any more. Raises CorruptionError."""
+        """Switch to the generation that ``build`` loaded, which the marker must already name.
+        Returns the old environment, which the caller closes once it has no readers. Raises
+        CorruptionError."""
         assert self._next is not None, "build comes first"
         old, built, self._next = self.env, self._next, None
         self._use(*built)
@@ -222,17 +237,22 @@ class TreeRecovery:
         self._tree_storage.drop_others(self.generation, wait=False)
 
     def invalidate(self) -> None:
-        """The next start builds the tree anew, even after a clean close: the record names no
-        file any more. Raises StorageError."""
+        """Remove the file from the marker, so that the next start rebuilds the tree even after a
+        clean shutdown. Raises StorageError."""
         self._log.write_shutdown_marker(self.announced(self.generation))
 
     def close(self, *, clean: bool, keep_open: bool = False) -> None:
-        """``clean``: sync the tree and say so; else it is as after a kill. ``keep_open``: somebody
-        still reads it (the process is about to end)."""
+        """Close the tree. ``keep_open`` leaves it open for a thread that is still reading it, in a
+        process that is about to exit.
+
+        With ``clean``, the tree is flushed and synced, and only then marked clean, because a clean
+        tree is opened even after a power loss. Otherwise the result is as if the process had been
+        killed.
+        """
         if clean:
             self.machine.flush_tree()
             self.env.sync()
-            if self._next is not None:  # The trust record may name it already.
+            if self._next is not None:  # The marker may already name the new tree.
                 self._next[0].sync()
             self._log.write_shutdown_marker(self._log.shutdown_marker._replace(clean=True))
         if self._next is not None:
