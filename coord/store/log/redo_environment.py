@@ -90,7 +90,7 @@ class RedoEnvironment:
         """Held by the write transaction."""
         self._checkpointing: Layers = {}
         """The changes being checkpointed. They are newer than LMDB and older than ``_dirty``."""
-        self._folder: Thread | None = None
+        self._checkpointer: Thread | None = None
         self._dirty_bytes = 0
         """The size of the records committed since the last checkpoint began."""
         self._cached_bytes = 0
@@ -287,7 +287,7 @@ class RedoEnvironment:
         except RuntimeError:  # The process has reached its thread limit.
             self._checkpoint(*arguments)
         else:
-            self._folder = thread
+            self._checkpointer = thread
 
     def _through(self, staged: Staged) -> None:
         """Write a commit that is larger than half of the file directly to LMDB. Earlier commits
@@ -299,9 +299,9 @@ class RedoEnvironment:
         self._raise_failure()
 
     def _wait_for_checkpoint(self) -> None:
-        if self._folder is not None:
-            self._folder.join()
-            self._folder = None
+        if self._checkpointer is not None:
+            self._checkpointer.join()
+            self._checkpointer = None
 
     def _raise_failure(self) -> None:
         failure = self._failure
