@@ -195,10 +195,10 @@ class SpaceGuard:
     def _measure_headroom(self, free: int, written: int) -> None:
         """Update ``headroom_bytes``. ``written`` is the log's growth since the last measurement.
 
-        At most two snapshots must exist at once, and older ones can be deleted, so the space of
-        stored snapshots counts as available. A deleted snapshot frees its space with a delay. Until
-        then, the estimate is at least the previous one less twice ``written``, because the log and
-        the tree may both have grown by that much.
+        Only two snapshots have to fit at once, because older ones can be deleted. The space of
+        stored snapshots therefore counts as available. A deleted snapshot frees its space with a
+        delay. Until then, the estimate is at least the previous one less twice ``written``, because
+        the log and the tree may both have grown by that much.
         """
         stored = self._snapshot_bytes()
         if stored < self._stored:
