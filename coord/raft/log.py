@@ -113,7 +113,7 @@ class RaftLog:
         require(
             first <= self.applied + 1,
             "compacted-within-applied",
-            f"cut up to {first}, applied up to {self.applied}",
+            f"compacted up to {first}, applied up to {self.applied}",
         )
         term = self.term(Index(first - 1)) or self._storage.term(Index(first - 1))
         assert term is not None, "the marker before the first entry has no term"

@@ -41,7 +41,7 @@ Script = tuple[Step, ...]
 class Focus:
     """Faults of these ``kinds``, ``calm_ms`` apart in the mean, at ``who`` if that is given; or, if
     there are ``scripts``, one of them after the other, so far apart. Fields of the plan and its
-    knobs that are set instead of drawn; ``is_plain``: weather, disks and knobs are else those of
+    knobs that are set instead of drawn; ``is_plain``: network, disks and knobs are else those of
     a good day."""
 
     kinds: tuple[str, ...] = ()

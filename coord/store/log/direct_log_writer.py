@@ -32,15 +32,17 @@ Watch = Callable[[int, Callable[[], None]], object]
 class _Writing:
     """A transaction in flight."""
 
-    __slots__ = ("began_ns", "begun", "dones", "error", "staged", "thread")
+    __slots__ = ("began_ns", "begun", "dones", "error", "is_direct", "staged", "thread")
 
     def __init__(self, begun: Begun, staged: Staged, dones: list[OnDone]) -> None:
         self.begun = begun
         self.staged = staged
         self.dones = dones
         self.began_ns = perf_counter_ns()
+        self.is_direct = False
+        """Whether the record was submitted to the kernel."""
         self.thread: Thread | None = None
-        """The thread that writes the record, or None if direct I/O is used."""
+        """The thread that writes a record which does not fit in the current half."""
         self.error: BaseException | None = None
         """The write's error, which is set before its completion is handled."""
 
@@ -72,7 +74,11 @@ class DirectLogWriter(MeasuredLogWriter):
         self._writing: _Writing | None = None
         self._is_closed = False
         self._disk = DirectFile(self._file.path, self._file.half_bytes)
-        self._try()
+        try:
+            self._try()
+        except OSError:
+            self._disk.close()
+            raise
         watch(self._disk.event, self._on_event)
         log.wait_for_writer = self._wait
 
@@ -84,7 +90,6 @@ class DirectLogWriter(MeasuredLogWriter):
             self._disk.wait()
             refusal = self._disk.result()
             if refusal is not None:
-                self._disk.close()
                 raise refusal
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
@@ -124,11 +129,17 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         writing = self._writing = _Writing(begun, staged, dones)
         if len(staged.record) > self._file.room:
-            writing.thread = Thread(target=self._persist, args=(writing,), name="log-writer")
-            writing.thread.start()
+            thread = Thread(target=self._persist, args=(writing,), name="log-writer")
+            try:
+                thread.start()
+            except RuntimeError:  # The process has reached its thread limit.
+                self._persist(writing)
+            else:
+                writing.thread = thread
             return
         try:
             self._disk.write(staged.record, self._file.position)
+            writing.is_direct = True
         except OSError as error:
             writing.error = error
             self._post(partial(self._on_end, writing))
@@ -186,7 +197,7 @@ class DirectLogWriter(MeasuredLogWriter):
             return
         if writing.thread is not None:
             writing.thread.join()
-        elif writing.error is None:
+        elif writing.is_direct:
             self._disk.wait()
             self._take_result(writing)
         self._post(partial(_report, writing.dones, self._finish(writing)))

@@ -59,7 +59,7 @@ def decode_slice(name: str, key: bytes, value: bytes) -> LogSlice:
     _check_slice(name, key, value)
     term, kind, count = _HEAD.unpack_from(value, _BODY_AT)
     payloads = msgpack.unpackb(memoryview(value)[_ENTRIES_AT:])
-    assert len(payloads) == count, "a run with a valid checksum holds another number of entries"
+    assert len(payloads) == count, "a batch with a valid checksum has the wrong number of entries"
     return LogSlice(index_of(key), Term(term), EntryKind(kind), payloads)
 
 

@@ -403,7 +403,7 @@ class RaftLog:
     def bootstrap(self, cluster_id: bytes, first: LogSlice, membership: Membership) -> None:
         """Write the cluster id, the first term and the entry with the initial membership in one
         transaction. Blocks until it is durable. Raises StorageError."""
-        assert self.is_empty(), "only an empty directory can found a cluster"
+        assert self.is_empty(), "only an empty directory can bootstrap a cluster"
         state = HardState(first.term)
         with self._env.write() as txn:
             key, value = encode_slice(first)
@@ -438,7 +438,7 @@ class RaftLog:
     def _compact(self, txn: WriteTxn, view: LogExtent, before: Index) -> LogExtent:
         if before <= view.first:
             return view
-        assert before <= view.last + 1, "cut beyond the end of the log"
+        assert before <= view.last + 1, "compaction beyond the end of the log"
         marker = self._marker_at(Index(before - 1), view)
         self._store(txn, MARKER, marker)
         self._starts.compact(before)
@@ -495,7 +495,7 @@ class RaftLog:
         assert self._snapshot is not None, "the log is cut only behind a verified snapshot"
         assert index <= self._snapshot.index, "the snapshot does not cover the cut"
         term = view.term(index)
-        assert term is not None, "cut outside the log"
+        assert term is not None, "compaction outside the log"
         return SnapshotMeta(index, term, self._snapshot.membership)
 
     # --- reading records ------------------------------------------------------------------------

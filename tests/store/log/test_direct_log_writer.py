@@ -109,6 +109,23 @@ def test_a_metadata_write_waits_for_what_is_on_its_way(bench: Bench) -> None:
     assert bench.done == [(index, None) for index in range(1, 40)]
 
 
+def test_the_log_is_written_when_no_thread_can_start(bench, monkeypatch):
+    """A record that does not fit in the current half left the log locked."""
+
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr("threading.Thread.start", refuse)
+    large = bytes(bench.env.file.half_bytes)
+    bench.submit(1, large)
+    bench.wait(1)
+    bench.submit(2, large)
+    bench.writer.close()
+
+    assert bench.done[0] == (1, None)
+    assert bench.log.last_index() == 2
+
+
 def test_close_writes_what_is_queued(bench: Bench) -> None:
     """What was submitted before is durable after it."""
     for index in range(1, 60):
