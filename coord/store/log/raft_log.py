@@ -492,8 +492,8 @@ class RaftLog:
         It takes the newest snapshot's membership, which may be newer than ``index``. The entries
         between the two stay in the log, so Raft finds earlier memberships there.
         """
-        assert self._snapshot is not None, "the log is cut only behind a verified snapshot"
-        assert index <= self._snapshot.index, "the snapshot does not cover the cut"
+        assert self._snapshot is not None, "the log is compacted only behind a verified snapshot"
+        assert index <= self._snapshot.index, "the snapshot does not cover the compaction"
         term = view.term(index)
         assert term is not None, "compaction outside the log"
         return SnapshotMeta(index, term, self._snapshot.membership)
