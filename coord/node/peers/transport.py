@@ -515,11 +515,18 @@ class PeerTransport:
             if dialler is not None and link.tls_error is None and not reason.startswith("refused"):
                 dialler.last_error = f"connected, but received no peer handshake ({reason})"
             return
-        peer = link.hello.node_id
+        self._forget(link, link.hello.node_id, reason)
+        # Also if the link's own process has replaced it: the timer would abort a healthy link.
+        if link in self._probed:
+            second, hello, deadline = self._probed.pop(link)
+            deadline.cancel()
+            if second.is_open:
+                self._admit_unless_taken(second, hello)
+
+    def _forget(self, link: PeerLink, peer: NodeId, reason: str) -> None:
         table, other = self._incoming, self._outgoing
         if link.dialled:
             table, other = other, table
-        successor = self._probed.pop(link, None)
         if table.get(peer) is not link:
             return
         del table[peer]
@@ -531,11 +538,6 @@ class PeerTransport:
             self._handler.on_link_lost(peer)
             if left is not None:
                 self._report_up(left)
-        if successor is not None:
-            second, hello, deadline = successor
-            deadline.cancel()
-            if second.is_open:
-                self._admit_unless_taken(second, hello)
 
     # --- review -----------------------------------------------------------------------------------
 

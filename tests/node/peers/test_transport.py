@@ -592,6 +592,37 @@ async def test_a_second_live_process_with_one_identity_is_refused_and_alarmed(
     await copy.close()
 
 
+async def test_a_process_that_reconnects_during_its_probe_is_probed_again(start, monkeypatch):
+    """The first probe ends with its link, and the copy is refused when the second is answered."""
+    monkeypatch.setattr(module, "PROBE_TIMEOUT_S", 60)
+    first = await lonely(start)
+    old, copy, new = [await RawPeer.dial(first) for _ in range(3)]
+    old.say(raw_hello())
+    assert (await old.next())["node_id"] == 1
+    loop, timers = asyncio.get_running_loop(), []
+
+    def call_later(delay_s, *call, schedule=loop.call_later, **options):
+        timer = schedule(delay_s, *call, **options)
+        if delay_s == module.PROBE_TIMEOUT_S:
+            timers.append(timer)
+        return timer
+
+    monkeypatch.setattr(loop, "call_later", call_later)
+    copy.say(raw_hello(process=b"copycopy"))
+    assert await old.next() == {"probe": 1}
+
+    new.say(raw_hello())
+    assert await old.next() is None
+    assert timers[0].cancelled(), "it would abort the link that was dialled to the live process"
+    assert (await new.next())["node_id"] == 1
+    assert await new.next() == {"probe": 1}
+    new.say({"alive": 1})
+    assert "already connected" in (await copy.next())["refused"]
+    assert ("lost", 2) not in first.heard
+    for peer in old, copy, new:
+        await peer.close()
+
+
 async def test_a_dead_connection_gives_way_to_a_new_process(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
