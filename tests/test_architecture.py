@@ -248,6 +248,27 @@ def test_tests_never_sleep() -> None:
     _none(offenders, "wait for the condition itself")
 
 
+APP_MAY_ASSIGN: Final = {
+    *("daemon", "check_hostname", "verify_mode", "num_tickets", "options"),  # of threads and TLS
+    *("count", "omitted", "similar_omitted", "since_ms", "was_linked"),  # of a module's records
+}
+
+
+def test_the_app_assigns_no_hooks() -> None:
+    """An object is complete when it is constructed: `coord.app` sets no attribute of another."""
+    offenders = [
+        f"{_where(path, node)}: {ast.unparse(node)}"
+        for path in _sources("coord/app")
+        for node in _nodes(path)
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Store)
+        and _dotted(node.value) != "self"
+        and node.attr not in APP_MAY_ASSIGN
+    ]
+
+    _none(offenders, "pass it to the constructor, or add a method to a protocol of node/ports.py")
+
+
 def _is_print_allowed(path: Path) -> bool:
     """Commands talk to a terminal, and a node tells its supervisor that it is ready; everything
     below them returns values or logs.

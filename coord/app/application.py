@@ -18,20 +18,18 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import coord
-from coord.app import binding, diagnostics, fatal_signals, http_listener, logs, wiring, words
+from coord.app import binding, fatal_signals, http_listener, logs, wiring
 from coord.app.allocator import use_one_arena
 from coord.app.collector import Collector
 from coord.app.disk_errors import full_disk
 from coord.app.failures import OK, SOFTWARE, exit_code_of
-from coord.app.leaders_file import remember_leaders
+from coord.app.host import NodeHost
 from coord.app.loop_watchdog import LoopWatchdog
 from coord.app.parts import Parts
-from coord.app.scrub import Scrubber
-from coord.app.state_log import LinkLog, StateLog
+from coord.app.state_log import LinkLog
 from coord.app.supervision import Notifier, parent_has_ended
 from coord.app.takeover import Takeover
 from coord.app.waiting import WaitingResponder
@@ -39,7 +37,6 @@ from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
 from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, hello_after
 from coord.server import output
-from coord.server.listener import ClientListener
 from coord.store.datadir import former_cluster
 from coord.store.engine.file_system import kind_of
 from coord.store.engine.lmdb_kv import damage_of
@@ -53,6 +50,7 @@ if TYPE_CHECKING:
     from coord.node.node import Node
     from coord.node.peers.transport import PeerTransport
     from coord.server.http.app import HttpServer
+    from coord.server.listener import ClientListener
     from coord.store.datadir.corruption_marker import CorruptionMarker
     from coord.store.datadir.open import MemberStore
 
@@ -166,7 +164,7 @@ class Application:
         self._audit = audit
         self._tls = tls
         self._acceptors = tls.acceptors if tls else {}
-        self._waiting = WaitingResponder(config, self._acceptors)
+        self._wait_reason = "starting"
         self._reloading: asyncio.Task[None] | None = None
         self._config = config
         self._parts = parts
@@ -213,53 +211,48 @@ class Application:
         moved = wiring.moved_members(config, hello)
         if moved:
             log.warning("configured peer addresses differ from the cluster membership", extra=moved)
-        transport = wiring.make_transport(config, hello, self._parts, self._fatal, self._tls)
-        self._waiting.link_faults = transport.link_faults
+        transport = wiring.make_transport(config, store, hello, self._parts, self._fatal, self._tls)
+        waiting = WaitingResponder(
+            config, self._acceptors, "quorum", lambda: self._wait_reason, transport.link_faults
+        )
         self._start_reloading(loop)
         decision = None
-        async with self._waiting.answering(client, http):
+        async with waiting.answering(client, http):
             if store.is_empty():
                 decision = await self._found_or_join(store, transport, peer)
             else:
-                # A joining server trusts the membership in a hello only with its applied index.
-                transport.position = lambda: store.machine.applied_index
                 await _listening(transport.listen(peer), config.node.peer, "peer")
                 await self._take_over(transport)
         if self._stop_asked.is_set():
             transport.close()
             store.close(clean=True)
             return OK
-        node, writer, node_loop = wiring.make_node(
-            config, store, transport, self._parts, self._fatal, self._tls, self._audit
+        make_acceptors = self._tls.make_acceptors if self._tls else dict
+        watchdog = LoopWatchdog(config, http, make_acceptors, self._notifier)
+        host = NodeHost(
+            config, store, transport, watchdog, self._parts, self._fatal, self._tls, self._audit
         )
-        remember_leaders(node, config.node.dir)
+        node, listener = host.node, host.listener
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
-        state_log = StateLog(node, transport.link_faults, transport.stopped)
         node.start()
         if isinstance(decision, NewCluster):
             self._hold_first_election(loop, node, transport, loop.time() + FIRST_ELECTION_WITHIN_S)
-        listener = self._make_listener(node, transport)
         starting = listener.start(client, self._acceptors.get("client"))
         await _listening(starting, config.node.client, "client")
         fields = {"version": coord.__version__, "compiled": is_compiled()}
         log.info("serving", extra={"client": config.node.client, **fields})
         http_server = await http_listener.start(config, node, listener, http, self._tls)
         self._watch_readiness(loop, node)
-        watchdog = LoopWatchdog(http, self._make_responder, self._notifier)
-        watchdog.start()
-        node.after_timer = partial(self._observe, state_log, watchdog)
-        scrubber = self._make_scrubber(node, store)
-        scrubber.start()
+        host.start_monitoring()
         await self._stop_asked.wait()
-        watchdog.stop()
-        scrubber.stop()
+        host.stop_monitoring()
         await self._leave(node, listener, http_server, transport)
-        node_loop.stop()
+        host.node_loop.stop()
         node.stop()
         transport.close()
-        writer.close()
+        host.log_writer.close()
         store.close(clean=True)
         log.info("stopped")
         return OK
@@ -368,7 +361,7 @@ class Application:
             node.driver.tick()
 
     def _on_waiting(self, wait: Wait) -> None:
-        self._waiting.reason = wait.reason
+        self._wait_reason = wait.reason
         self._notifier.tell(f"STATUS={wait.reason}")
         if wait.alarm:
             # The reason has no addresses, because the health probes show it without a login.
@@ -376,34 +369,6 @@ class Application:
             log.error("%s", wait.reason, extra={"initial": initial})
         else:
             log.info("%s", wait.reason)
-
-    def _make_listener(self, node: Node, transport: PeerTransport) -> ClientListener:
-        limits, zookeeper = self._config.limits, self._config.zookeeper
-        listener = ClientListener(
-            node.gateway,
-            connections_max=limits.connections_max,
-            per_address_max=limits.connections_per_address_max,
-            before_input=transport.before_input,
-            serves_zookeeper=zookeeper.enabled,
-            request_bytes_max=zookeeper.request_bytes_max,
-            input_bytes_max=limits.input_bytes_max,
-            output_bytes_max=limits.output_bytes_max,
-        )
-        diagnostics.attach(self._config, node, listener)
-        if zookeeper.words:
-            listener.words = words.make_responder(self._config, node, listener).answer
-        return listener
-
-    def _make_scrubber(self, node: Node, store: MemberStore) -> Scrubber:
-        scrubber = Scrubber(
-            self._config.node.dir,
-            store,
-            interval_s=self._config.storage.scrub_interval_ms / 1_000,
-            on_damage=self._fatal,
-            take_snapshot=lambda: node.housekeeping.take_snapshot(lambda _outcome: None),
-        )
-        node.housekeeping.on_snapshot_refused = scrubber.look_into
-        return scrubber
 
     def _watch_readiness(self, loop: asyncio.AbstractEventLoop, node: Node) -> None:
         """Announce once that the node is in quorum and caught up: it has applied an entry of the
@@ -433,18 +398,7 @@ class Application:
             self._notifier.tell("WATCHDOG=1")
             loop.call_later(self._notifier.watchdog_s, self._feed_watchdog, loop)
 
-    def _make_responder(self) -> WaitingResponder:
-        return WaitingResponder(self._config, self._tls.make_acceptors() if self._tls else {})
-
     # --- while it runs ----------------------------------------------------------------------------
-
-    def _observe(self, state_log: StateLog, watchdog: LoopWatchdog) -> None:
-        if self._stop_asked.is_set():
-            return
-        watchdog.beat()
-        if state_log.is_due:
-            state_log.check()
-            Collector.check_young()
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._stop_asked.is_set():

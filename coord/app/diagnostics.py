@@ -45,20 +45,28 @@ def security_settings(config: Config) -> dict[str, str]:
     }
 
 
-def attach(config: Config, node: Node, listener: ClientListener) -> None:
-    """Complete the node's diagnostics."""
-    limits, file_system = config.limits, kind_of(config.node.dir)
-    fixed = {
-        "settings": shared_settings(config),
-        "security": security_settings(config),
-        "file_system": file_system,
-        "is_remote": is_remote(file_system or ""),
-        "reserve_bytes": config.storage.reserve_bytes,
-        # A low open file limit reduces the limit in ``usage`` below the configured one.
-        "connections_configured": config.plain["limits.connections_max"],
-    }
+class ProcessInfo:
+    """The process's part of the diagnostics."""
 
-    def process_info() -> dict[str, Any]:
+    def __init__(self, config: Config, node: Node, listener: ClientListener) -> None:
+        self._config = config
+        self._node = node
+        self._listener = listener
+        file_system = kind_of(config.node.dir)
+        self._fixed = {
+            "settings": shared_settings(config),
+            "security": security_settings(config),
+            "file_system": file_system,
+            "is_remote": is_remote(file_system or ""),
+            "reserve_bytes": config.storage.reserve_bytes,
+            # A low open file limit reduces the limit in ``usage`` below the configured one.
+            "connections_configured": config.plain["limits.connections_max"],
+        }
+
+    def collect(self) -> dict[str, Any]:
+        """The settings, and the current use of connections, quota and files."""
+        config, node, listener = self._config, self._node, self._listener
+        limits = config.limits
         usage = {
             "connections": [listener.connections, limits.connections_max],
             "quota": [node.store.machine.data_bytes, config.storage.quota_bytes],
@@ -70,7 +78,4 @@ def attach(config: Config, node: Node, listener: ClientListener) -> None:
         mode = None
         with suppress(OSError):
             mode = stat.S_IMODE(config.node.dir.stat().st_mode)
-        return {**fixed, "usage": usage, "open_files": files, "directory_mode": mode}
-
-    node.inspector.process_info = process_info
-    node.inspector.refused_connections = lambda: listener.refused
+        return {**self._fixed, "usage": usage, "open_files": files, "directory_mode": mode}

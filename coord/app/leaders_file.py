@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coord.model.limits import KIB
-from coord.node.core.leaders import KEPT, LeaderHistory, Leadership
+from coord.node.core.leaders import KEPT, Leadership
 
 if TYPE_CHECKING:
     from coord.node.node import Node
@@ -61,24 +61,21 @@ def _leadership(term: int, leader: int, since_ms: int, reason: str) -> Leadershi
     return Leadership(term, leader, since_ms, str(reason))
 
 
-def remember_leaders(node: Node, directory: Path) -> None:
-    """Have the node recall what the file holds, and the file follow what the node learns. Before
-    the node is started. What lies beyond its term is not its own past: data were put back."""
-    file, history = LeadersFile(directory), node.leaders
-    history.recall(it for it in file.read() if it.term <= node.raft.term)
-    history.on_change = _Writer(file, history).write_soon
+class LeadersRecorder:
+    """Loads the file into the history of a node that has not started yet, and saves that history.
 
+    Terms beyond the node's own are not loaded: they remain when older data has been put back.
+    """
 
-class _Writer:
-    """Away from the loop, for the disk may be slow; one write at a time."""
-
-    def __init__(self, file: LeadersFile, history: LeaderHistory) -> None:
-        self._file = file
-        self._history = history
+    def __init__(self, node: Node, directory: Path) -> None:
+        self._file = LeadersFile(directory)
+        self._history = node.leaders
+        self._history.recall(it for it in self._file.read() if it.term <= node.raft.term)
         self._writing: asyncio.Task[None] | None = None
         self._is_news = False
 
     def write_soon(self) -> None:
+        """Save the history in a thread, because the disk may be slow. Writes do not overlap."""
         self._is_news = True
         if self._writing is None or self._writing.done():
             self._writing = asyncio.get_running_loop().create_task(self._write())

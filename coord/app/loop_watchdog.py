@@ -15,16 +15,18 @@ import logging
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coord.app.waiting import WaitingResponder
 from coord.model.errors import ConfigError
 
 if TYPE_CHECKING:
     from coord.app.supervision import Notifier
-    from coord.app.waiting import WaitingResponder
+    from coord.config import Config
+    from coord.tls.acceptor import Acceptor
 
 POLL_S: Final = 0.25
 BLOCKED_POLLS: Final = 6
@@ -45,17 +47,19 @@ def waits_for_disk() -> bool:
 
 
 class LoopWatchdog:
-    """Watches the loop that calls ``beat``. ``make_responder`` is called on the thread."""
+    """Watches the loop that calls ``beat``. ``make_acceptors`` is called on the thread."""
 
     def __init__(
         self,
+        config: Config,
         http: socket.socket | None,
-        make_responder: Callable[[], WaitingResponder],
+        make_acceptors: Callable[[], Mapping[str, Acceptor]],
         notifier: Notifier,
         is_disk: Callable[[], bool] = waits_for_disk,
     ) -> None:
+        self._config = config
         self._http = http
-        self._make_responder = make_responder
+        self._make_acceptors = make_acceptors
         self._notifier = notifier
         self._is_disk = is_disk
         self._beat_s = time.monotonic()
@@ -92,8 +96,8 @@ class LoopWatchdog:
                 log.error("event loop is blocked", extra={"cause": "unknown"})
 
     async def _answer_probes(self, beat_s: float) -> None:
-        responder = self._make_responder()
-        responder.check, responder.reason = "disk", DISK_CAUSE
+        acceptors = self._make_acceptors()
+        responder = WaitingResponder(self._config, acceptors, "disk", lambda: DISK_CAUSE, list)
         async with responder.answering(None, self._http, quiet_s=0):
             # If the disk recovers and the loop does not, the probes must fail after all.
             misses = 0

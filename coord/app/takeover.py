@@ -124,6 +124,9 @@ class Takeover:
             if (cluster := cluster_in_refusal(error))
         }
 
+    def before_input(self) -> None:
+        """Ignored: a stall matters only to a running node."""
+
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """Ignored: the transport reports live links again when the node starts."""
 

@@ -39,13 +39,22 @@ _Answer = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]
 
 
 class WaitingResponder:
-    """Says why the server is not serving yet. It closes the connection on any other request."""
+    """Says why the server is not serving yet. It closes the connection on any other request.
 
-    def __init__(self, config: Config, acceptors: Mapping[str, Acceptor]) -> None:
-        self.reason = "starting"
-        self.check = "quorum"
-        """The readiness check that ``reason`` fails."""
-        self.link_faults: Callable[[], list[LinkFault]] = list
+    ``reason`` returns the current explanation, and ``check`` names the readiness check that fails.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        acceptors: Mapping[str, Acceptor],
+        check: str,
+        reason: Callable[[], str],
+        link_faults: Callable[[], list[LinkFault]],
+    ) -> None:
+        self._check = check
+        self._reason = reason
+        self._link_faults = link_faults
         self._config = config
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
@@ -131,7 +140,7 @@ class WaitingResponder:
     def _status(self) -> dict[str, Any]:
         counts = ("leader", "term", "commit", "applied", "applied_term", "sessions", "watches")
         # No login can be checked yet, so a server that requires one does not reveal its peers.
-        faults = [] if self._config.auth.required else self.link_faults()
+        faults = [] if self._config.auth.required else self._link_faults()
         initial = () if self._config.auth.required else self._config.cluster.initial
         return {
             "node": self._config.node.id,
@@ -139,7 +148,7 @@ class WaitingResponder:
             "instance": INSTANCE,
             "cluster": "",
             "role": "waiting",
-            "why_no_leader": self.reason,
+            "why_no_leader": self._reason(),
             "members": [],
             "link_faults": [asdict(fault) for fault in faults],
             "initial": [str(member) for member in initial],
@@ -151,12 +160,12 @@ class WaitingResponder:
         path = target.partition(b" ")[0].partition(b"?")[0].decode("latin-1")
         status = "200 OK"
         if path == "/livez":
-            body = json.dumps({"alive": True, "waiting": self.reason}).encode()
+            body = json.dumps({"alive": True, "waiting": self._reason()}).encode()
         elif command := _COMMANDS.get(path):
             body = admin_server.not_serving(command).encode()
         else:
             status = "503 Service Unavailable"
-            check = {"check": self.check, "ok": False, "says": self.reason}
+            check = {"check": self._check, "ok": False, "says": self._reason()}
             body = json.dumps({"ready": False, "checks": [check]}).encode()
         head = (
             f"HTTP/1.1 {status}\r\nContent-Type: application/json\r\nCache-Control: no-store\r\n"

@@ -39,6 +39,7 @@ from coord.store.recovery.snapshot_store import SnapshotPolicy
 if TYPE_CHECKING:
     from coord.app.tls import ServerTls
     from coord.config import Config
+    from coord.node.ports import Host
     from coord.store.datadir.open import MemberStore
 
 SNAPSHOT_TURNS: Final = 5
@@ -186,6 +187,7 @@ def open_audit(config: Config) -> Iterator[Audit | None]:
 
 def make_transport(
     config: Config,
+    store: MemberStore,
     hello: Hello,
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
@@ -202,6 +204,7 @@ def make_transport(
     return PeerTransport(
         hello,
         roster,
+        applied_index=lambda: store.machine.applied_index,
         jitter=parts.jitter,
         on_fatal=on_fatal,
         redial_ms_max=redial_ms,
@@ -233,24 +236,6 @@ def raft_config(config: Config, store: MemberStore) -> RaftConfig:
     )
     made.validate()
     return made
-
-
-def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Callable[[], None]:
-    """``check``, but not again while ``turn`` says the same.
-
-    The loop of uvloop reads the time once per turn and hands that out for next to nothing; a read
-    of the boot-time clock for each of a thousand sockets would be felt.
-    """
-    checked_at = -1.0
-
-    def checked() -> None:
-        nonlocal checked_at
-        now = turn()
-        if now != checked_at:
-            checked_at = now
-            check()
-
-    return checked
 
 
 def with_secrets(config: Config) -> Config:
@@ -305,6 +290,7 @@ def make_node(
     config: Config,
     store: MemberStore,
     transport: PeerTransport,
+    host: Host,
     parts: Parts,
     on_fatal: Callable[[BaseException], None],
     tls: ServerTls | None = None,
@@ -338,10 +324,7 @@ def make_node(
         on_fatal,
         offload=node_loop.offload,
         audit=audit,
+        host=host,
     )
     node.membership_manager.shown(node.id, transport.own.as_dict())
-    transport.position = lambda: store.machine.applied_index
-    transport.set_feature_level(store.machine.feature_level)
-    node.features.on_level = transport.set_feature_level
-    transport.before_input = once_per_turn(loop.time, node.ticker.check)
     return node, writer, node_loop

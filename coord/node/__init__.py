@@ -7,6 +7,6 @@ A write passes through the package in this order::
 
 ``peers`` connects the servers to each other, ``core`` drives Raft and the store, and ``gateway``
 serves client connections. ``admin`` serves operators, ``scheduler`` shares the event loop, and
-``node`` builds these components. ``ports`` defines the clock, event loop and transport that
+``node`` builds these components. ``ports`` defines the clock, event loop, transport and host that
 ``coord.app`` or the simulator supplies.
 """

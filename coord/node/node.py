@@ -32,6 +32,7 @@ from coord.node.gateway.context import Context
 from coord.node.gateway.gateway import Gateway
 from coord.node.peer_router import PeerRouter
 from coord.node.periodic import UPKEEP_MS, PeriodicTasks
+from coord.node.ports import NO_HOST
 from coord.node.scheduler import Scheduler
 from coord.node.ticker import Ticker
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
 
     from coord.node.gateway.auth.audit import Audit
     from coord.node.gateway.base.connection import Connection
-    from coord.node.ports import Clock, Loop, Offload, Transport
+    from coord.node.ports import Clock, Host, Loop, Offload, Transport
     from coord.node.settings import NodeSettings
     from coord.raft.types import NodeId, SnapshotMeta, Term
     from coord.store.apply.applied import AppliedBatch
@@ -87,12 +88,14 @@ class Node:
         offload: Offload | None = None,
         stopwatch: Callable[[], int] | None = None,
         audit: Audit | None = None,
+        host: Host = NO_HOST,
     ) -> None:
         """``stopwatch`` measures time slices, by default with ``clock``."""
         self.settings = settings
         self.store = store
         self.clock = clock
         self._transport = transport
+        self._host = host
         self._on_fatal = on_fatal
         self.started_ms = clock.monotonic_ms()
         self.id = settings.raft.id
@@ -103,12 +106,13 @@ class Node:
         self.driver = driver = Driver(
             raft, store, log_writer, transport, loop, scheduler, clock, self
         )
-        self.leaders = LeaderHistory(self.id, clock, self.is_linked)
+        self.leaders = LeaderHistory(self.id, clock, self.is_linked, host.on_new_leader)
         self.forwarder = Forwarder(driver, loop, self._unapplied)
         self.spaces = SpaceTracker(self.id, raft, store, self.is_linked)
         self.membership_manager = manager = MembershipManager(driver, self.id)
+        level, on_level = settings.feature_level, transport.set_feature_level
         self.features = features = FeatureLevels(
-            driver, store, self.id, settings.feature_level, self.is_linked, holds=settings.hold
+            driver, store, self.id, level, self.is_linked, on_level, holds=settings.hold
         )
         self.housekeeping = Housekeeping(driver, store, log_writer)
         self.history = HistoryDropper(store, self.forwarder, self.spaces, clock)
@@ -119,7 +123,7 @@ class Node:
         self._event_queues = context.queues
         self.calls = calls = PeerCalls(driver)
         status = self._status_dict
-        self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter)
+        self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter, host)
         hashing = HashQueue(offload or _inline(loop))
         self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
         maintenance = Maintenance(manager, self.housekeeping, self.history, self.features)
@@ -131,8 +135,6 @@ class Node:
         self.ticker = ticker = Ticker(
             clock, loop, self._on_ticks, self._on_timer, self.woke_after_stall, settings.stall_ms
         )
-        self.after_timer: Callable[[], None] = lambda: None
-        """Runs at least every UPKEEP_MS, so that the process needs no second timer."""
         self.quota_warnings = QuotaWarnings(clock, lambda: self.driver.is_leader)
         self.digests = DigestExchange(self.id, driver, store, on_fatal)
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
@@ -173,6 +175,7 @@ class Node:
 
     def start(self) -> None:
         """Start the ticker and connect to peers."""
+        self._transport.set_feature_level(self.store.machine.feature_level)
         self._transport.set_members(self.raft.membership)
         self._transport.start(self.peers)
         self.ticker.start()
@@ -222,7 +225,7 @@ class Node:
         if self.liveness.expiry.has_more:
             self.liveness.expiry.check()
         self._periodic.run()
-        self.after_timer()
+        self._host.after_timer()
         if (
             self.gateway.needs_ticks
             or self.liveness.expiry.has_more
@@ -340,7 +343,7 @@ class Node:
         self.on_membership()
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
-        self.housekeeping.on_snapshot_refused(meta)
+        self._host.on_snapshot_refused(meta)
 
     def on_fatal(self, error: BaseException) -> None:
         self._on_fatal(error)

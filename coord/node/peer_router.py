@@ -53,6 +53,9 @@ class PeerRouter:
         self._ticker = ticker
         self.linked: set[NodeId] = set()
 
+    def before_input(self) -> None:
+        self._ticker.check()
+
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         """Dispatch a batch. Raft's messages are passed on together, after the others."""
         raft_messages = []

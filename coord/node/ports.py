@@ -1,15 +1,15 @@
-"""Interfaces to the clock, event loop and network, implemented by the app and the simulator."""
+"""Interfaces to the clock, event loop, network and process, for the app and the simulator."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from coord.model.errors import CoordError
     from coord.model.events import WatchEvent
-    from coord.raft.types import Membership, NodeId
+    from coord.raft.types import Membership, NodeId, SnapshotMeta
 
 
 class Clock(Protocol):
@@ -52,8 +52,58 @@ class Offload(Protocol):
         ...
 
 
+class Host(Protocol):
+    """The process that a node runs in. No method is called while the node is being constructed."""
+
+    def after_timer(self) -> None:
+        """Called at least every UPKEEP_MS, so that the process needs no second timer."""
+        ...
+
+    def on_new_leader(self) -> None:
+        """An entry was added to the node's history of leaders."""
+        ...
+
+    def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
+        """A follower could not use this snapshot, so its file may be damaged."""
+        ...
+
+    def process_info(self) -> dict[str, Any]:
+        """The diagnostics that only the process knows: settings, files and connections."""
+        ...
+
+    def refused_connections(self) -> int:
+        """The number of clients that a connection limit has turned away since the start."""
+        ...
+
+
+class NoHost:
+    """The ``Host`` of simulated and in-memory servers, which have no process of their own."""
+
+    def after_timer(self) -> None:
+        pass
+
+    def on_new_leader(self) -> None:
+        pass
+
+    def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
+        pass
+
+    def process_info(self) -> dict[str, Any]:
+        return {}
+
+    def refused_connections(self) -> int:
+        return 0
+
+
+NO_HOST: Final = NoHost()
+
+
 class PeerHandler(Protocol):
     """The callbacks through which a transport reports messages and link changes."""
+
+    def before_input(self) -> None:
+        """Called before received bytes are handled, so that a stall can be noticed first."""
+        ...
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         """Messages have arrived from an admitted member. They are in the order sent."""
@@ -77,6 +127,10 @@ class Transport(Protocol):
 
     def set_members(self, membership: Membership) -> None:
         """Set the membership that decides which peers are dialled and accepted."""
+        ...
+
+    def set_feature_level(self, level: int) -> None:
+        """Refuse peers that do not support the cluster's feature level."""
         ...
 
     def settled(self) -> None:

@@ -69,6 +69,9 @@ class MemoryTransport:
     def set_members(self, membership: Membership) -> None:
         """Ignored: the set of servers is fixed."""
 
+    def set_feature_level(self, level: int) -> None:
+        """Ignored: all servers run the same version."""
+
     def settled(self) -> None:
         """Ignored: every server is an initial member."""
 
@@ -94,6 +97,7 @@ class MemoryTransport:
 
     def _receive(self, sender: MemoryTransport, frames: bytes) -> None:
         if self._links.get(sender._id) is sender:
+            self._handler.before_input()
             for body in FrameSplitter(PEER_FRAME_BYTES_MAX).feed(frames):
                 messages = decode_body(body)
                 assert isinstance(messages, list), "these links carry no control frames"

@@ -13,7 +13,6 @@ import pytest
 
 from coord.app import logs, loop_watchdog
 from coord.app.supervision import Notifier
-from coord.app.waiting import WaitingResponder
 from coord.config.loader import load
 from coord.server.output import QUEUE_BYTES_MAX, BackgroundOutput
 
@@ -79,9 +78,7 @@ def watched(tmp_path, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as sock:
 
         def start(is_disk):
-            watchdog = loop_watchdog.LoopWatchdog(
-                sock, lambda: WaitingResponder(config, {}), Notifier({}, 0), is_disk
-            )
+            watchdog = loop_watchdog.LoopWatchdog(config, sock, dict, Notifier({}, 0), is_disk)
             started.append(watchdog)
             watchdog.start()
             return sock.getsockname()[1]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.app.leaders_file import LEADERS_FILE, LeadersFile, remember_leaders
+from coord.app.leaders_file import LEADERS_FILE, LeadersFile, LeadersRecorder
 from coord.node.core.leaders import KEPT, SILENCE, START, Leadership
 from coord.raft.types import NodeId, Term
 from tests.node.single import Single
@@ -59,11 +59,12 @@ async def test_a_node_recalls_and_goes_on_writing(tmp_path: Path) -> None:
     beyond = Leadership(term + 1, 2, FIRST.since_ms, START)
     LeadersFile(tmp_path).write([Leadership(0, 3, FIRST.since_ms, START), beyond])
 
-    remember_leaders(single.node, tmp_path)
+    recorder = LeadersRecorder(single.node, tmp_path)
     assert [(it.term, it.leader) for it in history.kept] == [(0, 3)]
 
     for ahead in range(1, 4):
         history.changed(Term(term + ahead), NodeId(2))
+        recorder.write_soon()
     while LeadersFile(tmp_path).read() != list(history.kept):
         await asyncio.sleep(0.01)
     assert len(history.kept) == 4

@@ -17,14 +17,15 @@ from coord.model.requests import DIGEST, STATUS
 from coord.server.words.responder import NOT_SERVING
 
 
-def _responder(tmp_path, settings=()):
+def _responder(tmp_path, settings=(), reason="starting"):
     flags = {
         "node.id": 1,
         "node.dir": str(tmp_path),
         "cluster.initial": "1=127.0.0.1:1/127.0.0.1:2",
     }
     flags.update(settings)
-    return WaitingResponder(load({key: (it, key) for key, it in flags.items()}, {}, None), {})
+    config = load({key: (it, key) for key, it in flags.items()}, {}, None)
+    return WaitingResponder(config, {}, "quorum", lambda: reason, list)
 
 
 @pytest.mark.parametrize(
@@ -54,8 +55,7 @@ async def test_four_letter_words(tmp_path, settings, word, expected):
 
 async def test_it_answers_and_returns_the_sockets(tmp_path):
     """It is alive but not ready, serves nothing else, and leaves the ports to the real server."""
-    responder = _responder(tmp_path)
-    responder.reason = "waiting for server 3"
+    responder = _responder(tmp_path, reason="waiting for server 3")
     with (
         socket.create_server(("127.0.0.1", 0)) as client,
         socket.create_server(("127.0.0.1", 0)) as http,

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.node.node import Node
+from coord.node.ports import NO_HOST
 from coord.node.settings import NodeSettings
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.native.server import NativeCodec
@@ -20,7 +21,7 @@ from coord.store.store import StoreOptions
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from coord.node.ports import Transport
+    from coord.node.ports import Host, Transport
     from coord.store.log.raft_log import LogWrite
 
 
@@ -90,6 +91,9 @@ class NoPeers:
 
     def set_members(self, membership: Membership) -> None:
         """Nobody to dial."""
+
+    def set_feature_level(self, level: int) -> None:
+        """Nobody to refuse."""
 
     def settled(self) -> None:
         """Nobody to tell."""
@@ -185,7 +189,12 @@ class Moved:
     """A node and the hands that move it. Its id is 1; ``others`` are members too."""
 
     def __init__(
-        self, transport: Transport, others: tuple[Member, ...], audit: Any = None, **settings: Any
+        self,
+        transport: Transport,
+        others: tuple[Member, ...],
+        audit: Any = None,
+        host: Host = NO_HOST,
+        **settings: Any,
     ) -> None:
         self.hands = Hands()
         noise = random.Random(7)
@@ -207,6 +216,7 @@ class Moved:
             self._fatal,
             stopwatch=self.hands.stopwatch,
             audit=audit,
+            host=host,
         )
         self.fatal: BaseException | None = None
         self.node.start()

@@ -25,7 +25,7 @@ def test_an_idle_leader_wakes_once_for_each_heartbeat():
     trio.follower.client()
     trio.pass_ms(500)
     node, woken, sent = trio.leader.node, [], record_sent(trio.leader)
-    node.after_timer = lambda: woken.append(trio.hands.now_ms)
+    trio.leader.after_timer = lambda: woken.append(trio.hands.now_ms)
     ticks = sum(node.scheduler.lag_s.counts)
 
     trio.pass_ms(10 * HEARTBEAT_MS)

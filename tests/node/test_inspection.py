@@ -9,6 +9,7 @@ from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.base import sampler
+from coord.node.ports import NoHost
 from tests.node.accounts import change, logged_in
 from tests.node.single import Peer, Single, create, get, put
 
@@ -126,8 +127,12 @@ def test_diagnostics_report_usage_and_forget_old_refusals():
 
 def test_security_settings_are_for_operators():
     """An anonymous client does not learn whether it is audited."""
-    single = Single()
-    single.node.inspector.process_info = lambda: {"security": {"audit.file": "set"}}
+
+    class Audited(NoHost):
+        def process_info(self):
+            return {"security": {"audit.file": "set"}}
+
+    single = Single(host=Audited())
 
     assert _report(Peer(single, LOCAL), rq.DIAGNOSTICS)["security"] == {"audit.file": "set"}
     assert _report(Peer(single), rq.DIAGNOSTICS)["security"] is None

@@ -8,6 +8,7 @@ from functools import partial
 from coord.model.features import FEATURE_LEVEL
 from coord.node.node import Node
 from coord.node.peers.hello import PROCESS_BYTES, Hello
+from coord.node.ports import NoHost
 from coord.node.settings import NodeSettings
 from coord.raft import Member, Membership, NodeId, RaftConfig
 from coord.store.memory_store import SimDisk, open_memory_store
@@ -17,8 +18,8 @@ from tests.node.single import Hands, Peer
 CLUSTER = b"c" * 16
 
 
-class Server:
-    """One of the three. It is its node's transport and log writer, and takes ``Peer`` clients."""
+class Server(NoHost):
+    """One of the three. It is its node's transport, log writer and host, and takes clients."""
 
     def __init__(self, trio, number):
         self.id = NodeId(number)
@@ -46,6 +47,7 @@ class Server:
             self.noise.randbytes,
             self.noise.randrange,
             self._trio.failures.append,
+            host=self,
         )
         self.node.start()
 
@@ -75,6 +77,9 @@ class Server:
         self.handler = handler
 
     def set_members(self, _membership):
+        pass
+
+    def set_feature_level(self, _level):
         pass
 
     def settled(self):

@@ -210,7 +210,9 @@ class Member:
         )
         roster = Roster(own.node_id, {m.id: m.peer for m in cluster.initial}, {})
         roster.set_members(membership, 0)
-        transport = self._transport = SimTransport(cluster.network, self.process, own, roster)
+        transport = self._transport = SimTransport(
+            cluster.network, self.process, own, roster, lambda: store.machine.applied_index
+        )
         if store.is_empty():
             self._found_or_join(transport, store)
         else:
@@ -258,9 +260,6 @@ class Member:
             self._fatal,
             stopwatch=loop.stopwatch,
         )
-        transport.position = lambda: store.machine.applied_index
-        transport.before_input = node.ticker.check
-        node.features.on_level = transport.set_feature_level
         cluster.invariants.started(self, node)
         cluster.sabotage(self)
         node.start()
@@ -367,6 +366,7 @@ class _CheckedTransport:
         self._inner = inner
         self.start = inner.start
         self.set_members = inner.set_members
+        self.set_feature_level = inner.set_feature_level
         self.settled = inner.settled
         self.close = inner.close
 

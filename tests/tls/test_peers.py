@@ -24,6 +24,9 @@ class Links:
     def __init__(self):
         self.up = Counter()
 
+    def before_input(self):
+        pass
+
     def on_link_up(self, peer, _hello):
         self.up[peer] += 1
 
@@ -46,7 +49,11 @@ async def pair(*tls):
         hello = Hello(number, number, bytes([number]) * 8, empty=True, peer=address)
         roster = Roster(number, members, {})
         own = tls[number - 1]
-        servers.append(PeerTransport(hello, roster, jitter=lambda _: 0, on_fatal=print, tls=own))
+        servers.append(
+            PeerTransport(
+                hello, roster, applied_index=lambda: 0, jitter=lambda _: 0, on_fatal=print, tls=own
+            )
+        )
         await servers[-1].listen(sockets[number - 1])
     for server, handler in zip(servers, links, strict=True):
         server.start(handler)

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
+    from coord.node.ports import Host
     from coord.store.log.log_writer import LogWriter
 
 BASELINE_MS: Final = 5 * 60_000
@@ -59,11 +60,10 @@ class Inspector:
         status: Callable[[], dict[str, Any]],
         is_linked: Callable[[NodeId], bool],
         jitter: Callable[[int], int],
+        host: Host,
     ) -> None:
         self.sampler = Sampler(context.traffic, context.clock, jitter)
-        self.process_info: Callable[[], dict[str, Any]] = dict
-        """Returns what only ``coord.app`` knows: settings, files and the client listener."""
-        self.refused_connections: Callable[[], int] = int
+        self._host = host
         self._context = context
         self._calls = calls
         self._status = status
@@ -73,12 +73,12 @@ class Inspector:
         self._log_writes = (
             log_writer.durations if isinstance(log_writer, MeasuredLogWriter) else Histogram(())
         )
-        self._baselines = deque([self._totals()], maxlen=2)
+        self._baselines = deque([self._totals(refused_connections=0)], maxlen=2)
         self._measured: tuple[int, dict[str, Any]] | None = None
 
     def take_baseline(self) -> None:
         """Record the counters that diagnostics are compared with. Called every BASELINE_MS."""
-        self._baselines.append(self._totals())
+        self._baselines.append(self._totals(self._host.refused_connections()))
 
     def report(self, op: int, arguments: dict[str, Any]) -> list[Any]:
         """Return this server's unfiltered report for one of REPORTS. Raises CoordError."""
@@ -144,10 +144,11 @@ class Inspector:
     # --- coord doctor ---------------------------------------------------------------------------
 
     def _diagnostics(self) -> list[Any]:
-        context, before, now = self._context, self._baselines[0], self._totals()
+        context, before = self._context, self._baselines[0]
+        now = self._totals(self._host.refused_connections())
         accounts = context.store.machine.accounts
         if self._measured is None or now.at_ms - self._measured[0] >= REUSE_MS:
-            info = self.process_info()
+            info = self._host.process_info()
             self._measured = now.at_ms, {**info, "usage": self._usage() | info.get("usage", {})}
         return [
             {
@@ -167,9 +168,9 @@ class Inspector:
             }
         ]
 
-    def _totals(self) -> _Totals:
+    def _totals(self, refused_connections: int) -> _Totals:
         hits = Counter(self._context.traffic.limits.counts)
-        hits.update(connections=self.refused_connections())
+        hits.update(connections=refused_connections)
         return _Totals(
             self._context.clock.monotonic_ms(),
             list(self._log_writes.counts),

@@ -44,12 +44,15 @@ class FeatureLevels:
         own_id: NodeId,
         own_level: int,
         is_linked: Callable[[NodeId], bool],
+        on_level: Callable[[int], None],
         *,
         holds: bool = False,
     ) -> None:
+        """``on_level`` is called with the cluster's level at every upkeep."""
         self._driver = driver
         self._store = store
         self._is_linked = is_linked
+        self._on_level = on_level
         self._announced: dict[tuple[NodeId, int], _Support] = {}
         """By server id and incarnation."""
         self._own_id = own_id
@@ -57,8 +60,6 @@ class FeatureLevels:
         self._proposed = 0
         self._logged_hold = 0
         self._finalizing: list[Callable[[list[Any] | CoordError], None]] = []
-        self.on_level: Callable[[int], None] = lambda _level: None
-        """Called with the cluster's level at every upkeep."""
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """Record the supported level and the hold from a peer's hello."""
@@ -69,7 +70,7 @@ class FeatureLevels:
     def upkeep(self) -> None:
         """Answer finished requests and, on the leader, raise the level. Called periodically."""
         current = self._store.machine.feature_level
-        self.on_level(current)
+        self._on_level(current)
         if current >= self._own.level:
             self._answer([current])
         elif not self._driver.accepts_proposals:

@@ -45,8 +45,6 @@ class Housekeeping:
         self._awaits_flush = False
         self.snapshots_taken = 0
         self.last_error: str | None = None
-        self.on_snapshot_refused: Callable[[SnapshotMeta], None] = lambda _meta: None
-        """Starts the verification of a snapshot that a follower could not use."""
 
     def check(self) -> None:
         """Flush the tree if writes have stopped or have waited long. Take a snapshot if the log

@@ -46,21 +46,26 @@ class LeaderHistory:
     """The recent leaders as seen by this server.
 
     ``kept`` holds the last ``KEPT`` of them, oldest first. ``elections`` counts the changes since
-    this process started, by reason.
+    this process started, by reason. ``on_change`` is called after an entry is added to ``kept``.
     """
 
-    def __init__(self, own_id: NodeId, clock: Clock, is_linked: Callable[[NodeId], bool]) -> None:
+    def __init__(
+        self,
+        own_id: NodeId,
+        clock: Clock,
+        is_linked: Callable[[NodeId], bool],
+        on_change: Callable[[], None],
+    ) -> None:
         self._own_id = own_id
         self._clock = clock
         self._is_linked = is_linked
+        self._on_change = on_change
         self._handed_over: Term | None = None
         self._reason = ""
         """Why the last leader was lost. Empty once the next leader is known."""
         self._last: tuple[Term, NodeId] | None = None
         self.kept: deque[Leadership] = deque(maxlen=KEPT)
         self.elections: Counter[str] = Counter()
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after an entry is added to ``kept``."""
 
     def recall(self, known: Iterable[Leadership]) -> None:
         """Load the leaders from before a restart, oldest first. Call this before ``changed``."""
@@ -85,7 +90,7 @@ class LeaderHistory:
         if last is not None and (last.term, last.leader) == (new.term, new.leader):
             return  # This server restarted, but the leader has not changed.
         self.kept.append(new)
-        self.on_change()
+        self._on_change()
 
     def _why(self) -> str:
         if self._last is None:

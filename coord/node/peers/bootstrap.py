@@ -256,6 +256,9 @@ class Bootstrapper:
         self._discovering = False
         self._consider()
 
+    def before_input(self) -> None:
+        """Ignored: a stall matters only to a running node."""
+
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         heard = self._hellos[peer] = Hello(**hello)
         if heard.cluster_id and self._veto is None:

@@ -63,6 +63,24 @@ def split_address(address: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
+def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Callable[[], None]:
+    """Wrap ``check`` so that it is skipped while ``turn`` returns the same value.
+
+    uvloop caches its time for each turn of the loop, so reading that is almost free. Reading the
+    boot-time clock for each of a thousand ready sockets is not.
+    """
+    checked_at = -1.0
+
+    def checked() -> None:
+        nonlocal checked_at
+        now = turn()
+        if now != checked_at:
+            checked_at = now
+            check()
+
+    return checked
+
+
 def _is_same_process(one: PeerLink, other: PeerLink) -> bool:
     """Whether two admitted links lead to the same process.
 
@@ -100,9 +118,9 @@ class _Dialler:
 class PeerTransport:
     """Implements ``ports.Transport`` over asyncio.
 
-    ``own`` is this server's hello, and the attribute ``position`` returns its applied index.
-    ``jitter(n)`` returns a random integer in [0, n). ``before_input`` is called before received
-    bytes are handled, and ``on_fatal`` with an exception that must end the process.
+    ``own`` is this server's hello, and ``applied_index`` returns the index to put in it.
+    ``jitter(n)`` returns a random integer in [0, n). ``on_fatal`` is called with an exception that
+    must end the process.
 
     ``redial_ms_max`` limits the delay between dials of a peer that is down or invited. Such a peer
     may start empty at any moment, and must be reached before its discovery period ends.
@@ -113,14 +131,16 @@ class PeerTransport:
         own: Hello,
         roster: Roster,
         *,
+        applied_index: Callable[[], int],
         jitter: Callable[[int], int],
         on_fatal: Callable[[BaseException], None],
-        before_input: Callable[[], None] = lambda: None,
         redial_ms_max: int = DIAL_DELAY_MS_MAX,
         tls: PeerTls | None = None,
     ) -> None:
-        self.position: Callable[[], int] = lambda: 0
-        self.before_input = before_input
+        self.before_input = once_per_turn(asyncio.get_running_loop().time, self._before_input)
+        """Calls the handler's ``before_input``. The client port shares it, so that one check in a
+        turn of the loop covers all sockets."""
+        self._applied_index = applied_index
         self._own = own
         self._roster = roster
         self._jitter = jitter
@@ -171,7 +191,7 @@ class PeerTransport:
     def set_members(self, membership: Membership) -> None:
         """Set the current membership, dial new members, and close the links of removed ones."""
         changed = membership != self._roster.membership
-        self._roster.set_members(membership, self.position())
+        self._roster.set_members(membership, self._applied_index())
         self._dial_targets()
         if changed:
             self._review_links()
@@ -232,7 +252,7 @@ class PeerTransport:
     @property
     def own(self) -> Hello:
         """This server's current hello."""
-        return self._roster.introduction(self._own, self.position())
+        return self._roster.introduction(self._own, self._applied_index())
 
     def connected(self) -> tuple[NodeId, ...]:
         """Members that batches can be sent to now, sorted."""
@@ -346,6 +366,10 @@ class PeerTransport:
             await self._tls.connect(link, address, port, link.dialled)
 
     # --- LinkOwner --------------------------------------------------------------------------------
+
+    def _before_input(self) -> None:
+        if self._handler is not None:
+            self._handler.before_input()
 
     def on_connected(self, link: PeerLink) -> None:
         """Start the handshake's timeout, and send the first hello if this server dialled."""

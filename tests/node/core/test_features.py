@@ -7,6 +7,7 @@ from typing import Any
 from coord.model import commands
 from coord.node.core.features import FeatureLevels
 from coord.raft.types import Incarnation, Member, Membership, NodeId
+from tests.node.single import Moved, NoPeers
 
 RAISE_TO_2 = [commands.level_barrier(2), commands.raise_feature_level(2)]
 
@@ -43,7 +44,8 @@ class FakeStore:
 def levels_of(level: int) -> tuple[FakeDriver, FakeStore, FeatureLevels]:
     """A keeper on node 1 that knows ``level``."""
     driver, store = FakeDriver(), FakeStore()
-    made: Any = FeatureLevels(driver, store, NodeId(1), level, bool)  # type: ignore[arg-type]
+    fakes: tuple[Any, Any] = driver, store
+    made = FeatureLevels(*fakes, NodeId(1), level, bool, lambda _: None)
     return driver, store, made
 
 
@@ -94,3 +96,15 @@ def test_a_follower_proposes_nothing_and_a_new_leader_asks_again() -> None:
     levels.upkeep()
 
     assert driver.proposed == RAISE_TO_2 * 2
+
+
+def test_the_transport_learns_the_level_at_the_start_and_when_it_rises():
+    """It refuses older peers by that level."""
+    peers, levels = NoPeers(), []
+    peers.set_feature_level = levels.append
+    moved = Moved(peers, (), feature_level=2)
+    assert levels == [0]
+
+    moved.pass_ms(2_000)
+
+    assert levels[-1] == 2

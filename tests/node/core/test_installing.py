@@ -48,6 +48,9 @@ class Peers:
     def set_members(self, membership: Membership) -> None:
         """They are all there."""
 
+    def set_feature_level(self, level: int) -> None:
+        """Nobody to refuse."""
+
     def settled(self) -> None:
         """Nobody to tell."""
 

@@ -22,7 +22,10 @@ class Scene:
 
     def __init__(self) -> None:
         self.linked = {OTHER, THIRD}
-        self.history = LeaderHistory(ME, Hands(), self.linked.__contains__)
+        self.seen: list[int] = []
+        self.history = LeaderHistory(
+            ME, Hands(), self.linked.__contains__, lambda: self.seen.append(len(self.history.kept))
+        )
 
     def lead(self, term: int, leader: NodeId) -> str:
         """Somebody leads; the reason that is noted."""
@@ -77,16 +80,15 @@ def test_what_was_known_before_is_recalled() -> None:
     known = Scene()
     known.lead(1, OTHER)
     known.lead(2, THIRD)
-    scene, seen = Scene(), []
+    scene = Scene()
     scene.history.recall(known.history.kept)
-    scene.history.on_change = lambda: seen.append(len(scene.history.kept))
     scene.lead(2, THIRD)
     assert list(scene.history.kept) == list(known.history.kept)
     assert scene.history.elections[START] == 1
-    assert not seen
+    assert not scene.seen
     assert scene.lead(3, OTHER) == SILENCE
     assert [it.term for it in scene.history.kept] == [1, 2, 3]
-    assert seen == [3]
+    assert scene.seen == [3]
 
 
 def test_the_status_tells_it() -> None:

@@ -25,6 +25,7 @@ from coord.node.peers.transport import (
     DIAL_DELAY_MS_MIN,
     PeerTransport,
     dial_delay_ms,
+    once_per_turn,
     split_address,
 )
 from coord.raft.types import Incarnation, Member, Membership, NodeId
@@ -53,10 +54,19 @@ class Node:
         self.roster.set_members(membership, 0)
         self.fatal: list[BaseException] = []
         self.transport = PeerTransport(
-            self.hello, self.roster, jitter=lambda n: n - 1, on_fatal=self.fatal.append
+            self.hello,
+            self.roster,
+            applied_index=lambda: 0,
+            jitter=lambda n: n - 1,
+            on_fatal=self.fatal.append,
         )
         self.heard: list[tuple[Any, ...]] = []
+        self.checks: list[int] = []
+        """For each call of ``before_input``, how much had been heard by then."""
         self._changed = asyncio.Event()
+
+    def before_input(self) -> None:
+        self.checks.append(len(self.heard))
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         self._hear("messages", peer, incarnation, *messages)
@@ -519,6 +529,27 @@ async def test_strangers_are_few(start: Start, monkeypatch: pytest.MonkeyPatch) 
     assert await late.next() is None
     await silent.close()
     await late.close()
+
+
+async def test_the_handler_can_look_for_a_stall_before_it_hears_anything(start):
+    """The first check precedes the report of the first link."""
+    first, _ = await connected_pair(start)
+
+    assert first.checks[0] == 0
+
+
+def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
+    """However many sockets have something to say in that turn."""
+    checks: list[float] = []
+    now = 5.0
+    before_input = once_per_turn(lambda: now, lambda: checks.append(now))
+    before_input()
+    before_input()
+    now = 5.001
+    before_input()
+    before_input()
+
+    assert checks == [5.0, 5.001]
 
 
 # --- one identity, two connections --------------------------------------------------------------

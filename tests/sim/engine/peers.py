@@ -33,15 +33,17 @@ def host_name(node_id: int) -> str:
 
 
 class SimTransport:
-    """Carries one node's messages. Each start of the process creates a new transport.
+    """Carries one node's messages. Each start of the process creates a new transport."""
 
-    ``position`` returns the node's applied index. ``before_input`` is called before any network
-    event is handled, so that the node can first notice that it was paused.
-    """
-
-    def __init__(self, network: Network, process: Process, own: Hello, roster: Roster) -> None:
-        self.position: Callable[[], int] = lambda: 0
-        self.before_input: Callable[[], object] = lambda: None
+    def __init__(
+        self,
+        network: Network,
+        process: Process,
+        own: Hello,
+        roster: Roster,
+        applied_index: Callable[[], int],
+    ) -> None:
+        self._applied_index = applied_index
         self._network = network
         self._process = process
         self._own = own
@@ -66,7 +68,7 @@ class SimTransport:
     def set_members(self, membership: Membership) -> None:
         """Adopt a membership: dial its new members and close the links that it no longer allows."""
         changed = membership != self._roster.membership
-        self._roster.set_members(membership, self.position())
+        self._roster.set_members(membership, self._applied_index())
         self._dial_targets()
         if changed:
             self._review_links()
@@ -134,7 +136,7 @@ class SimTransport:
     @property
     def own(self) -> Hello:
         """This node's current hello."""
-        return self._roster.introduction(self._own, self.position())
+        return self._roster.introduction(self._own, self._applied_index())
 
     # --- dialling -------------------------------------------------------------------------------
 
@@ -167,7 +169,7 @@ class SimTransport:
             self._redial(peer)
             return
         assert peer not in self._outgoing
-        self.before_input()
+        self._before_input()
         link = PeerStream(self, end, hello, dialled=True)
         if not self._admit(link):
             end.close()
@@ -188,7 +190,7 @@ class SimTransport:
     # --- streams --------------------------------------------------------------------------------
 
     def _accept(self, end: End, hello: Hello) -> Hello | None:
-        self.before_input()
+        self._before_input()
         link = PeerStream(self, end, hello, dialled=False)
         if self._closed or not self._admit(link):
             return None
@@ -199,6 +201,10 @@ class SimTransport:
         # Defer the report, so that nothing the node sends in response precedes its hello.
         self._process.call_soon(lambda: self._report_up(link))
         return replace(self.own, to=hello.node_id)
+
+    def _before_input(self) -> None:
+        if self._handler is not None:
+            self._handler.before_input()
 
     def _admit(self, link: PeerStream) -> bool:
         if self._roster.adopt_membership(self.own, link.hello):
@@ -237,7 +243,7 @@ class SimTransport:
 
     def arrived(self, link: PeerStream, item: Hello | bytes) -> None:
         """Handle a batch of messages or an updated hello."""
-        self.before_input()
+        self._before_input()
         if isinstance(item, Hello):
             link.hello = item
             if self._admit(link):
@@ -256,7 +262,7 @@ class SimTransport:
     def ended(self, link: PeerStream) -> None:
         """Handle the end of a stream. The link is lost unless the stream in the other direction is
         still open to the same peer process."""
-        self.before_input()
+        self._before_input()
         peer = link.hello.node_id
         if not self._forget(link) or self._handler is None:
             return
