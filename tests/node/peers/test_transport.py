@@ -25,6 +25,7 @@ from coord.node.peers.transport import (
     DIAL_DELAY_MS_MIN,
     PeerTransport,
     dial_delay_ms,
+    once_per_turn,
     split_address,
 )
 from coord.raft.types import Incarnation, Member, Membership, NodeId
@@ -53,10 +54,19 @@ class Node:
         self.roster.set_members(membership, 0)
         self.fatal: list[BaseException] = []
         self.transport = PeerTransport(
-            self.hello, self.roster, jitter=lambda n: n - 1, on_fatal=self.fatal.append
+            self.hello,
+            self.roster,
+            applied_index=lambda: 0,
+            jitter=lambda n: n - 1,
+            on_fatal=self.fatal.append,
         )
         self.heard: list[tuple[Any, ...]] = []
+        self.checks: list[int] = []
+        """For each call of ``before_input``, how much had been heard by then."""
         self._changed = asyncio.Event()
+
+    def before_input(self) -> None:
+        self.checks.append(len(self.heard))
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         self._hear("messages", peer, incarnation, *messages)
@@ -521,6 +531,27 @@ async def test_strangers_are_few(start: Start, monkeypatch: pytest.MonkeyPatch) 
     await late.close()
 
 
+async def test_the_handler_can_look_for_a_stall_before_it_hears_anything(start):
+    """The first check precedes the report of the first link."""
+    first, _ = await connected_pair(start)
+
+    assert first.checks[0] == 0
+
+
+def test_a_stall_is_looked_for_once_per_turn_of_the_loop() -> None:
+    """However many sockets have something to say in that turn."""
+    checks: list[float] = []
+    now = 5.0
+    before_input = once_per_turn(lambda: now, lambda: checks.append(now))
+    before_input()
+    before_input()
+    now = 5.001
+    before_input()
+    before_input()
+
+    assert checks == [5.0, 5.001]
+
+
 # --- one identity, two connections --------------------------------------------------------------
 
 
@@ -590,6 +621,37 @@ async def test_a_second_live_process_with_one_identity_is_refused_and_alarmed(
     assert [record.levelname for record in caplog.records if "one identity" in record.message]
     await old.close()
     await copy.close()
+
+
+async def test_a_process_that_reconnects_during_its_probe_is_probed_again(start, monkeypatch):
+    """The first probe ends with its link, and the copy is refused when the second is answered."""
+    monkeypatch.setattr(module, "PROBE_TIMEOUT_S", 60)
+    first = await lonely(start)
+    old, copy, new = [await RawPeer.dial(first) for _ in range(3)]
+    old.say(raw_hello())
+    assert (await old.next())["node_id"] == 1
+    loop, timers = asyncio.get_running_loop(), []
+
+    def call_later(delay_s, *call, schedule=loop.call_later, **options):
+        timer = schedule(delay_s, *call, **options)
+        if delay_s == module.PROBE_TIMEOUT_S:
+            timers.append(timer)
+        return timer
+
+    monkeypatch.setattr(loop, "call_later", call_later)
+    copy.say(raw_hello(process=b"copycopy"))
+    assert await old.next() == {"probe": 1}
+
+    new.say(raw_hello())
+    assert await old.next() is None
+    assert timers[0].cancelled(), "it would abort the link that was dialled to the live process"
+    assert (await new.next())["node_id"] == 1
+    assert await new.next() == {"probe": 1}
+    new.say({"alive": 1})
+    assert "already connected" in (await copy.next())["refused"]
+    assert ("lost", 2) not in first.heard
+    for peer in old, copy, new:
+        await peer.close()
 
 
 async def test_a_dead_connection_gives_way_to_a_new_process(
