@@ -15,6 +15,9 @@ from typing import Final
 
 THRESHOLDS: Final = (2_000, 1, 2**31 - 1)
 """A young collection visits about 6,000 objects at most. A full one never starts by itself."""
+YOUNG_GENERATION: Final = 0 if (3, 14) <= sys.version_info < (3, 14, 5) else 1
+"""The oldest of the young generations. Python 3.14.0 to 3.14.4 have only one, and there
+``gc.collect(1)`` does a step of an incremental collection, which may not reach it."""
 CHECK_S: Final = 60.0
 CHEAP_OBJECTS_MAX: Final = 20_000
 """Objects in the oldest generation that a collection visits in about 15 ms. They are seldom in
@@ -47,7 +50,7 @@ class Collector:
         """Python subtracts freed objects from its count of new ones. While old objects are
         replaced, as when clients reconnect, the youngest generation would grow without a bound."""
         if len(gc.get_objects(0)) > THRESHOLDS[0]:
-            gc.collect(1)
+            gc.collect(YOUNG_GENERATION)
 
     def check(self) -> None:
         """Collect everything if that is cheap, or if a leak has become likely."""
