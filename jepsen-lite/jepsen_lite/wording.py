@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from os.path import commonprefix
+from itertools import takewhile
 from typing import Final
 
 from jepsen_lite.history import FINAL_PROCESS, Call, Json, Op
@@ -32,7 +32,8 @@ def contrasted(*values: Json) -> list[str]:
     short = []
     for text in texts:
         alike = [other for other in set(texts) if cut(other) == cut(text)]
-        start = len(commonprefix(alike)) - CONTEXT  # noqa: RUF071 (these are not paths)
+        common = takewhile(lambda column: len(set(column)) == 1, zip(*alike, strict=False))
+        start = sum(1 for _ in common) - CONTEXT
         short.append(cut(f"{text[0]}…{text[start:]}" if len(alike) > 1 else text))
     return short
 
