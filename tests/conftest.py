@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 
 from coord.testing.plugin import coord_cluster  # noqa: F401 - works without the entry point
 from tests import stacks
@@ -129,6 +130,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         group = item.get_closest_marker("xdist_group")
         if group and hasattr(item, "id") and not item.nodeid.endswith(f"@{group.args[0]}"):
             item._id = item.id.parse(f"{item.nodeid}@{group.args[0]}")
+
+
+def pytest_collection() -> None:
+    """Let Hypothesis create its random generator before ``gc.freeze`` is called.
+
+    It checks with ``gc.get_referrers`` that something holds the new generator. That function skips
+    frozen objects, which from Python 3.14 include the holder, so the first test would fail on a
+    false warning.
+    """
+    given(st.none())(lambda _value: None)()
 
 
 def pytest_collection_finish() -> None:

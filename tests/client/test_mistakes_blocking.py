@@ -16,6 +16,7 @@ import pytest
 from coord.testing import Cluster
 from coord_client import LiveConfig, NodeCache, Service, ServiceView, background, sync
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
+from tests.client.helpers import WRONG_WITH
 
 
 @pytest.fixture(scope="module")
@@ -182,7 +183,9 @@ def test_mistake_is_logged_once(hosts, name, caplog, monkeypatch):
     mistake, advice = LOGGED[name]
     with sync.connect(hosts) as client:
         mistake(client)
-    assert len(re.findall(advice, caplog.text)) == 1
+    # From Python 3.13, a traceback shows the whole raise statement, which repeats the advice.
+    without_source = re.sub(r"(?m)^    .*", "", caplog.text)
+    assert len(re.findall(advice, without_source)) == 1
 
 
 async def test_wrong_with_statement(hosts):
@@ -191,7 +194,7 @@ async def test_wrong_with_statement(hosts):
         blocking = [client, client.transaction(), client.watch("/c"), client.node_cache("/c")]
         blocking += [client.live_config("/c"), client.catalog()]
         for each in (*blocking, client.service("web", address="a", port=1)):
-            with pytest.raises(AttributeError, match="needs a plain `with`"):
+            with pytest.raises(WRONG_WITH, match=r"needs a plain `with`|use 'with'"):
                 async with each:
                     pass
         for make in (
@@ -201,7 +204,7 @@ async def test_wrong_with_statement(hosts):
             lambda it: ServiceView(it, "web"),
             lambda it: Service(it, "web", address="a", port=1),
         ):
-            with pytest.raises(AttributeError, match="needs `async with`"), client.read(make):
+            with pytest.raises(WRONG_WITH, match="async with"), client.read(make):
                 pass
 
 

@@ -7,6 +7,7 @@ import base64
 import itertools
 import json
 import os
+import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -214,7 +215,8 @@ async def test_an_abandoned_upload_is_no_server_error(api, caplog):
 @pytest.mark.parametrize(
     ("text", "detail"),
     [
-        ("[" * 100_000, "the body is not JSON: it is nested too deeply"),
+        # From Python 3.14, the size of the stack decides which limit is reached first.
+        ("[" * 100_000, "the body is not .*: it is nested (too deeply|more than 8 levels deep)"),
         ("1" * 70_000, "the body is not JSON: a number is too long"),
         (
             json.dumps({"operations": [{"op": "check", "path": "/"}, {"op": "set"}]}),
@@ -229,7 +231,8 @@ async def test_an_unusable_body_is_explained(api, text, detail):
 
     refused = await api.refused("POST", "/v1/transactions", data=text, headers=headers)
 
-    assert (refused.status, refused.json["detail"]) == (400, detail)
+    assert refused.status == 400
+    assert re.fullmatch(detail, refused.json["detail"])
 
 
 async def test_input_is_parsed_in_turns(api, monkeypatch):
