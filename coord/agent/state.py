@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import os
 from collections.abc import Callable
@@ -29,4 +30,7 @@ async def write_in_thread(write: Callable[[], object]) -> None:
     try:
         await asyncio.shield(writing)
     finally:
-        await writing
+        while not writing.done():  # A task that is being stopped may be cancelled again.
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.wait([writing])
+        writing.result()
