@@ -23,6 +23,9 @@ FIGURES = {"ok": 10, "extra": 1, "strikes": 2, "longest_gap_s": 0.5, "faults": 3
 BASE = Settings("register", time_s=30.0)
 CELLS = list(matrix.cells(["set", "bank"], ["none", "kill:all+pause"], [3, 5], [7]))
 
+# The other thread is pytest-xdist's. The jepsen-lite command has only one when it forks.
+forks = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+
 
 def test_all_combinations_in_turn() -> None:
     """Each workload with each fault at each size, for each seed; all workloads before the second
@@ -139,6 +142,7 @@ def test_a_mistake_of_the_tool_does_not_end_the_campaign(
     assert ledger.rows()[0]["why"][0].startswith("internal error: KeyError('harness') (see")
 
 
+@forks
 def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRun]) -> None:
     """Whatever order they end in: a row for each, written by one."""
     fakes.verdicts[:] = [Verdict.VALID]
@@ -152,6 +156,7 @@ def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRu
 @pytest.mark.integration
 @pytest.mark.timeout(120)
 @pytest.mark.xdist_group("jepsen")
+@forks
 def test_real_clusters_side_by_side(tmp_path: Path) -> None:
     """Their ports and directories are their own: all start, none sees another's data."""
     ledger = tmp_path / "ledger"

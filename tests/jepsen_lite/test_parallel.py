@@ -17,6 +17,9 @@ from jepsen_lite.parallel import Row, Tell
 FORK = multiprocessing.get_context("fork")
 WITHIN_S = 60.0
 
+# The other thread is pytest-xdist's. The jepsen-lite command has only one when it forks.
+pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+
 
 @pytest.fixture(autouse=True)
 def _nobody_is_left() -> Iterator[None]:
