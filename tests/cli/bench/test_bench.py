@@ -6,6 +6,7 @@ import asyncio
 import json
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -29,14 +30,15 @@ STEP_S = 0.001
 
 
 class Clock:
-    """Each look at it takes a millisecond."""
+    """Each look at it takes ``step_s``."""
 
-    def __init__(self) -> None:
+    def __init__(self, step_s: float = STEP_S) -> None:
+        self.step_s = step_s
         self.now_s = 100.0
 
     def __call__(self) -> float:
         """Seconds."""
-        self.now_s += STEP_S
+        self.now_s += self.step_s
         return self.now_s
 
 
@@ -50,7 +52,10 @@ class RefusingClient(FakeClient):
 
 def _run(client: FakeClient, *argv: str) -> Result:
     options = ["--connections", "2", "--depth", "2", "--seconds", "0.1"]
-    return CliRunner().invoke(root, ["bench", *argv, *options], obj=client.open)
+    with pytest.MonkeyPatch.context() as patch:
+        # On a busy machine, a real tenth of a second can pass without a request.
+        patch.setattr("coord.cli.bench.command.Load", partial(Load, clock=Clock(0.01)))
+        return CliRunner().invoke(root, ["bench", *argv, *options], obj=client.open)
 
 
 async def _loaded(client: FakeClient, work: str, plan: Plan = PLAN) -> Outcome:
