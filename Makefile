@@ -17,6 +17,7 @@
 #
 #   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
+#   make test-newest      the unit tests on conda-forge's newest Python; needs micromamba and gcc
 #   make sim              SCHEDULES=8000 new simulated schedules, line coverage and planted bugs;
 #                         up to an hour. LEDGER=FILE records the results
 #   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
@@ -55,7 +56,7 @@
 #   make base-image       build coord-base:bookworm, if no base image can be pulled
 
 USABLE := import sys; sys.exit(sys.version_info < (3, 11))
-PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; do \
+PYTHON ?= $(shell for p in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
 	"$$p" -c '$(USABLE)' >/dev/null 2>&1 && { echo "$$p"; exit; }; done; echo python3)
 VENV ?= .venv
 PORT ?= 2181
@@ -82,7 +83,7 @@ unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-lowest test-all check lint types format imports fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-lowest test-newest test-all check lint types format imports fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
@@ -185,6 +186,19 @@ test-lowest: $(MADE)
 	@$(LOWEST)/bin/python -m pytest -q -n $(WORKERS) --dist loadfile $(LOWEST_SUITES) \
 	  -m 'not slow and not simulation and not fuzz and not long' \
 	  --ignore tests/server/http/api/test_openapi.py --ignore tests/server/http/ui/browser
+
+NEWEST := build/newest
+ON_NEWEST := --no-print-directory PYTHON=$(NEWEST)/python/bin/python VENV=$(NEWEST)/venv
+
+# No version is named, so each release of Python is tested as soon as conda-forge has it.
+test-newest:
+	@rm -rf $(NEWEST)
+	@micromamba create -q -y -p $(CURDIR)/$(NEWEST)/python --override-channels -c conda-forge python
+	@$(NEWEST)/python/bin/python --version
+	@$(MAKE) $(ON_NEWEST) $(NEWEST)/venv/.has-test || { echo "the dependencies do not install on \
+	$$($(NEWEST)/python/bin/python --version). If the package named above does not support it, \
+	raise its version in constraints.txt" >&2; exit 1; }
+	@$(MAKE) $(ON_NEWEST) fast-test
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
@@ -318,7 +332,7 @@ SYSTEM_TOOLS := gcc:gcc strace:strace curl:curl jq:jq java:default-jre-headless 
 	go:golang-go node:nodejs npm:npm chromium-headless-shell:chromium-headless-shell promtool:prometheus \
 	systemd-analyze:systemd haproxy:haproxy nginx:nginx-light keepalived:keepalived \
 	dig:bind9-dnsutils ip:iproute2 openssl:openssl kinit:krb5-user krb5-config:libkrb5-dev \
-	uwsgi_python3:uwsgi-plugin-python3 pgrep:procps
+	uwsgi_python3:uwsgi-plugin-python3 pgrep:procps iptables:iptables
 SYSTEM_FILES := /usr/lib/ocf/resource.d/heartbeat/Dummy:resource-agents \
 	/usr/sbin/krb5kdc:krb5-kdc /usr/sbin/kadmin.local:krb5-admin-server \
 	/usr/share/java/zookeeper.jar:libzookeeper-java \
