@@ -1,0 +1,30 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The tests need root and Debian 12's packages. They mount file systems and create network
+    # namespaces (--privileged), and expect orphaned processes to be reaped (--init).
+    container:
+      image: buildpack-deps:bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # tests/compat takes released code from the history.
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      # The checkout belongs to the runner's user, so git would refuse to read it as root.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
