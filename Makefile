@@ -196,7 +196,7 @@ test-newest:
 	@micromamba create -q -y -p $(CURDIR)/$(NEWEST)/python --override-channels -c conda-forge python
 	@$(NEWEST)/python/bin/python --version
 	@$(MAKE) $(ON_NEWEST) $(NEWEST)/venv/.has-test || { echo "the dependencies do not install on \
-	$$($(NEWEST)/python/bin/python --version). If the package named above does not support it, \
+	$$($(NEWEST)/python/bin/python --version). If a pinned package does not support it, \
 	raise its version in constraints.txt" >&2; exit 1; }
 	@$(MAKE) $(ON_NEWEST) fast-test
 
