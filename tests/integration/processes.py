@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import itertools
 import json
@@ -26,6 +27,7 @@ _PORT_RANGE: Final = range(10_000, 30_000)
 _ports = itertools.count()
 _claims = ExitStack()
 """One locked file for each reserved port, held until this process exits."""
+atexit.register(_claims.close)
 
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:
