@@ -18,7 +18,7 @@ def passing() -> tuple[PeerCalls, list[Any]]:
     calls = PeerCalls(driver)
     told: list[Any] = []
     request = rq.Admin(rq.MEMBER_CHANGE, {"action": "remove", "id": 3})
-    calls.ask(cast("Connection", object()), NodeId(2), request, told.append)
+    calls.ask(cast("Connection", object()), NodeId(2), request, told.append, as_leader=True)
     assert not told
     return calls, told
 

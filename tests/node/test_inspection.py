@@ -8,9 +8,12 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthError
 from coord.model.features import FEATURE_LEVEL
+from coord.node.admin.peer_calls import CALL_MS_MAX
 from coord.node.gateway.base import sampler
+from coord.node.peers.messages import AdminAnswer
 from tests.node.accounts import change, logged_in
 from tests.node.single import Peer, Single, create, get, put
+from tests.node.trio import Trio
 
 LOCAL = "127.0.0.1:5000"
 
@@ -142,3 +145,22 @@ def test_bad_requests_are_refused(op):
     assert peer.call(rq.Admin(op, {"server": 9})).code == ConnectionLostError.code
     stranger = Peer(Single(feature_level=FEATURE_LEVEL, auth_required=True))
     assert stranger.call(rq.Admin(op, {})).code == NoAuthError.code
+
+
+def test_a_report_from_a_silent_follower_outlives_the_leader_and_names_the_follower():
+    """The request has nothing to do with the leader, so neither has its error."""
+    trio = Trio()
+    asked, silent = trio.leader, trio.follower
+    silent.drops = (AdminAnswer,)
+    peer = Peer(asked, LOCAL)
+    (xid,) = peer.send(rq.Admin(rq.DIAGNOSTICS, {"server": silent.id}))
+
+    assert asked.node.hand_over()
+    trio.pass_ms(500)
+    assert trio.leader is not asked
+    assert peer.reply(xid) is None
+
+    trio.pass_ms(2 * CALL_MS_MAX)
+    error = peer.reply(xid).error()
+    assert isinstance(error, ConnectionLostError)
+    assert str(error) == f"no response from server {silent.id}"

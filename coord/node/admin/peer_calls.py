@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model.errors import OK, ConnectionLostError, CoordError, LimitError, from_code
 from coord.node.peers.messages import AdminAnswer, AdminCall
@@ -21,49 +21,72 @@ Done = Callable[[list[Any] | CoordError], None]
 """A callback that receives the reply body or the error of a call."""
 
 
+class _Call(NamedTuple):
+    conn: Connection
+    member: NodeId
+    as_leader: bool
+    done: Done
+
+
 class PeerCalls:
     """The calls that this server has made on behalf of its clients."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self._calls: dict[int, tuple[Connection, Done]] = {}
+        self._calls: dict[int, _Call] = {}
         """By number, oldest first."""
         self._stale_call = 1
         """Calls below this number have waited since before the last ``expire``."""
         self._next_call = 1
 
-    def ask(self, conn: Connection, member: NodeId, request: rq.Admin, done: Done) -> None:
+    def ask(
+        self,
+        conn: Connection,
+        member: NodeId,
+        request: rq.Admin,
+        done: Done,
+        *,
+        as_leader: bool = False,
+    ) -> None:
         """Send a request to another server. ``done`` is called within twice CALL_MS_MAX. Raises
-        LimitError."""
+        LimitError.
+
+        ``as_leader`` means that the server is asked because it leads, and may make a change. Any
+        other call must only read.
+        """
         if len(self._calls) >= CALLS_MAX:
             raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
         call, self._next_call = self._next_call, self._next_call + 1
-        self._calls[call] = (conn, done)
+        self._calls[call] = _Call(conn, member, as_leader, done)
         self._driver.post(member, AdminCall(call, request.op, request.arguments))
 
     def on_answer(self, message: AdminAnswer) -> None:
         """Complete a call, unless it has already failed or been forgotten."""
         waiting = self._calls.pop(message.call, None)
         if waiting is not None:
-            _, done = waiting
+            done = waiting.done
             done(message.body if message.code == OK else from_code(message.code, message.message))
 
     def lost(self, conn: Connection) -> None:
         """Forget the calls of a closed connection."""
-        for call in [call for call, (asker, _) in self._calls.items() if asker is conn]:
+        for call in [call for call, it in self._calls.items() if it.conn is conn]:
             del self._calls[call]
 
     def expire(self) -> None:
         """Called every CALL_MS_MAX: give up on calls that have waited that long."""
-        for call in [call for call in self._calls if call < self._stale_call]:
-            _, done = self._calls.pop(call)
-            done(ConnectionLostError("no response from the leader; the outcome is unknown"))
+        for it in self._take([call for call in self._calls if call < self._stale_call]):
+            text = f"no response from server {it.member}"
+            if it.as_leader:
+                text = f"no response from the leader, server {it.member}; the outcome is unknown"
+            it.done(ConnectionLostError(text))
         self._stale_call = self._next_call
 
     def on_leadership(self) -> None:
-        """Fail all calls. Those passed to the old leader may still have taken effect."""
-        calls, self._calls = self._calls, {}
-        for _, done in calls.values():
-            done(
+        """Fail the calls to the old leader, which may still have taken effect."""
+        for it in self._take([call for call, it in self._calls.items() if it.as_leader]):
+            it.done(
                 ConnectionLostError("the leader changed before responding; the outcome is unknown")
             )
+
+    def _take(self, calls: list[int]) -> list[_Call]:
+        return [self._calls.pop(call) for call in calls]

@@ -318,7 +318,7 @@ class Admin:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
             self._features.require_upgraded(leader)  # An older one does not know the operation.
-        self.calls.ask(conn, leader, request, done)
+        self.calls.ask(conn, leader, request, done, as_leader=True)
 
     def lost(self, conn: Connection) -> None:
         """Forget the requests of a closed connection."""
