@@ -310,6 +310,32 @@ def test_assertions_stay_on() -> None:
     assert "assertions" in run.stderr
 
 
+_MUTATORS: Final = frozenset({
+    "append", "appendleft", "clear", "extend", "extendleft", "insert", "pop", "popleft", "remove",
+    "setdefault", "update",
+})  # fmt: skip
+_CONNECTION_FIELD: Final = re.compile(r"(^|\.)_?conn\.")
+
+
+def _changed(node: ast.AST) -> str:
+    """The dotted name that a node assigns, deletes or changes in place, if any."""
+    if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+        return _dotted(node if isinstance(node, ast.Attribute) else node.value)
+    return _dotted(node.value) if isinstance(node, ast.Attribute) and node.attr in _MUTATORS else ""
+
+
+def test_only_a_connection_changes_its_state() -> None:
+    """Its invariants can be checked in one file. A connection is always named ``conn``."""
+    offenders = [
+        _where(path, node)
+        for path in _sources("coord/node", "coord/server", "coord/app")
+        for node in _nodes(path)
+        if _CONNECTION_FIELD.search(_changed(node))
+    ]
+
+    _none(offenders, "call a method of Connection, or move the state to the object that uses it")
+
+
 # --- writing ------------------------------------------------------------------------------------
 
 

@@ -187,8 +187,7 @@ class Node:
 
     def drain(self) -> None:
         """Disconnect clients so that they resume elsewhere. Call :meth:`hand_over` first."""
-        self.gateway.draining = True
-        self.gateway.end_all("draining", "this server is stopping; reconnect to another")
+        self.gateway.drain()
 
     def hand_over(self) -> bool:
         """Transfer leadership; False if this server is not the leader or has no successor."""
@@ -206,7 +205,7 @@ class Node:
 
     def _on_ticks(self, count: int) -> None:
         for _ in range(count):  # The store checks free space after a number of these calls.
-            self.gateway.window.has_space = self.spaces.accepts_writes()
+            self.gateway.window.check_space()
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
             self.driver.wake()  # A dropped round waits for a tick, so that retries do not spin.
@@ -214,10 +213,8 @@ class Node:
 
     def _on_timer(self, slept: int, late_ms: int) -> int:
         """Do what is due, and return the number of ticks until the next deadline."""
-        self.liveness.now_ms = self.clock.monotonic_ms()
-        # Skipped ticks count as punctual, so that sleeping does not raise the share of late ones.
-        self.scheduler.lag_s.counts[0] += slept
-        self.scheduler.lag_s.observe(late_ms / 1_000)
+        self.liveness.read_clock()
+        self.scheduler.observe_lag(slept, late_ms)
         self.gateway.tick()
         if self.liveness.expiry.has_more:
             self.liveness.expiry.check()
@@ -254,7 +251,7 @@ class Node:
         """Resume regular ticks, which measure the loop's lag. Requests are dated by the last tick,
         so that time is refreshed too, in case the timer was sleeping."""
         if not self.ticker.is_roused:
-            self.liveness.now_ms = self.clock.monotonic_ms()
+            self.liveness.read_clock()
             self.ticker.rouse()
 
     def on_resumed(self, conn: Connection) -> None:
@@ -306,7 +303,7 @@ class Node:
 
     def on_reads_confirmed(self, read_id: int) -> None:
         """Serve the reads that waited for the rounds up to ``read_id``."""
-        self.rounds.confirmed = max(self.rounds.confirmed, read_id)
+        self.rounds.confirm(read_id)
         self.gateway.dispatcher.serve_readers()
         self.rounds.run_callbacks()
 

@@ -120,6 +120,12 @@ class Scheduler:
         self._deadline_ms = self._stopwatch() + SLICES_MS[Priority.BACKGROUND]
         self._request_turn()
 
+    def observe_lag(self, slept: int, late_ms: int) -> None:
+        """Record how late a tick ran. The ``slept`` ticks that an idle server skipped before it
+        count as punctual, so that the share of late ticks does not depend on the load."""
+        self.lag_s.counts[0] += slept
+        self.lag_s.observe(late_ms / 1_000)
+
     def waiting(self) -> int:
         """The number of queued jobs."""
         return sum(map(len, self._queues))

@@ -44,7 +44,7 @@ def _reads_do_not_ask(cluster: Cluster) -> None:
 
     def sabotage(member: Member) -> None:
         assert member.node is not None
-        member.node.rounds.confirmed = 1 << 60
+        member.node.rounds.confirm(1 << 60)
 
     cluster.sabotage = sabotage
 

@@ -215,7 +215,7 @@ class AccountAdmin:
         if proposal is None or applied.body != (proposal.nonce,):
             return
         self._proposal = None
-        self._forwarder.progress += 1
+        self._forwarder.note_progress()
         if applied.code == OK:
             proposal.request.done([proposal.request.change.token])
         else:

@@ -344,11 +344,9 @@ class Admin:
 
     def _reply(self, conn: Connection, xid: int, body: list[Any]) -> None:
         self._replies.reply(conn, xid, tuple(body))
-        self._replies.flush()
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
         self._replies.send(conn, conn.codec.error(xid, self.reader.revision, error))
-        self._replies.flush()
 
     # --- operations -----------------------------------------------------------------------------
 

@@ -45,11 +45,9 @@ class Forwarder:
         self._unapplied = unapplied
         self._resend_due = False
         self._awaits_backlog = False
-        self._progress_mark = 0
+        self._has_progressed = False
         self._stalls = 0
         self._commit_at_stall = 0
-        self.progress = 0
-        """A counter that grows whenever this server applies one of its own commands."""
         self.resends = 0
 
     def forward(self, command: bytes) -> None:
@@ -108,11 +106,14 @@ class Forwarder:
         self._resend_due = False
         self.resend()
 
+    def note_progress(self) -> None:
+        """Record that one of this server's commands has been applied here."""
+        self._has_progressed = True
+
     def check_progress(self) -> None:
         """Resend the unapplied commands if progress has stalled. Called every PROGRESS_CHECK_MS."""
-        has_moved = self.progress != self._progress_mark
-        self._progress_mark = self.progress
-        self._stalls = 0 if has_moved else self._stalls + 1
+        self._stalls = 0 if self._has_progressed else self._stalls + 1
+        self._has_progressed = False
         if self._stalls == 1:
             self._commit_at_stall = self._driver.raft.commit
         if self._driver.raft.applied_index < self._commit_at_stall:

@@ -85,6 +85,11 @@ class SpaceTracker:
         self._told[peer] = has_space
         self._fit_without_history[peer] = fits_without_history
 
+    def on_leader_report(self, *, has_space: bool) -> None:
+        """Record the leader's result of ``is_enough``."""
+        self.cluster_has_space = has_space
+        self.has_leader_reported = True
+
     def on_leadership(self) -> None:
         """Discard the reports after a leader change, because they may be out of date."""
         self._told.clear()

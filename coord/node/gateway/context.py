@@ -52,5 +52,5 @@ class Context:
         self.traffic = NodeTraffic(clock)
         self.rounds = ReadRounds(driver, clock)
         self.queues = EventQueues(self.tree, self.traffic, loop, scheduler, events)
-        self.replies = Replies(self.tree, self.traffic, self.queues, scheduler, events)
+        self.replies = Replies(self.tree, self.traffic, self.queues, loop, scheduler, events)
         self.jobs = Jobs(scheduler, self.replies)

@@ -105,7 +105,7 @@ class Dispatcher:
         if self._audit is not None:
             self._audit.received(conn, items)
         now_ms = self._liveness.now_ms
-        silent_ms, conn.heard_ms = now_ms - conn.heard_ms, now_ms
+        silent_ms = conn.heard(now_ms)
         if conn.phase is Phase.ATTACHED:
             self._liveness.heard(conn.session)
             if conn.is_zookeeper and silent_ms > conn.timeout_ms:
@@ -115,12 +115,7 @@ class Dispatcher:
                 # which the log orders before or after the expiry.
                 self._replies.close(conn)
                 return
-        traffic = conn.traffic
-        traffic.received += len(items)
-        if self._traffic.sample is not None:
-            self._traffic.sample(conn, items)
-        if traffic.tick_ms != now_ms and items:
-            self._traffic.arrived(traffic, type(items[-1][1]), now_ms)
+        self._traffic.received(conn, items, now_ms)
         asked, burst = self._traffic.asked, 0
         for xid, request, seq, acked in items:
             kind = type(request)
@@ -138,8 +133,7 @@ class Dispatcher:
                 burst = self._read(conn, xid, request, burst)
             else:
                 self._other(conn, kind, xid, request, seq, acked)
-        if self._replies.dirty:
-            self._replies.flush()
+        self._replies.flush()  # Reads do not wait for the other sockets of this loop iteration.
         if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
             conn.stop_reading()
 
@@ -204,7 +198,7 @@ class Dispatcher:
     # --- queued requests ------------------------------------------------------------------------
 
     def serve(self, conn: Connection) -> None:
-        """Serve a connection's queued requests, now or from a job. The caller flushes."""
+        """Serve a connection's queued requests, now or from a job."""
         if conn.waiting:
             self._serve_due(conn)
         if conn.paused:
@@ -223,7 +217,7 @@ class Dispatcher:
         """Propose the writes that wait for the window, as far as it has room."""
         while (conn := self._window.next_in_queue()) is not None:
             if conn.is_served:
-                xid, command, _, _, _ = conn.waiting.popleft()
+                xid, command, _, _, _ = conn.take_first()
                 self._writer.propose(conn, xid, command, True)
                 self.serve(conn)
 
@@ -231,7 +225,7 @@ class Dispatcher:
         """Serve the requests whose read round has been confirmed."""
         for conn in list(self._rounds.readers):
             self.serve(conn)
-        self._replies.flush()
+        self._replies.flush()  # Reads do not wait for the next loop iteration.
 
     def _is_due(self, conn: Connection) -> bool:
         """Whether the first queued request can be served now.
@@ -240,7 +234,7 @@ class Dispatcher:
         waits until they are answered and its read round, if it has one, is confirmed.
         """
         if not conn.waiting:
-            self._rounds.readers.pop(conn, None)
+            self._rounds.remove_reader(conn)
             return False
         if conn.pause_reasons:
             return False
@@ -266,7 +260,7 @@ class Dispatcher:
                 if not self._is_due(conn) or (count and not self._scheduler.has_time()):
                     break
                 burst = self._serve_first(conn, burst)
-            self._replies.flush()
+            self._replies.flush()  # A full socket must pause the connection before the next burst.
             if not self._is_due(conn):
                 self._read_again(conn)
                 return
@@ -275,7 +269,7 @@ class Dispatcher:
 
     def _serve_first(self, conn: Connection, burst: int) -> int:
         """Serve the first queued request. ``burst`` and the result are as in ``_read``."""
-        xid, request, seq, acked, _ = conn.waiting.popleft()
+        xid, request, seq, acked, _ = conn.take_first()
         kind = type(request)
         if kind in READS or (kind is rq.Sync and not conn.needs_login):
             return self._read(conn, xid, request, burst)

@@ -115,7 +115,7 @@ class Gateway:
     def open(self, link: ClientLink, codec: Codec, address: str) -> Connection:
         """Register a client whose protocol has been recognized."""
         conn = Connection(link, codec, address)
-        conn.heard_ms = self.liveness.now_ms
+        conn.heard(self.liveness.now_ms)
         self.connections[conn] = None
         self.traffic.opened(conn.traffic)
         if self.logins.is_required:
@@ -148,14 +148,14 @@ class Gateway:
         """Release the resources of a closed connection. Its writes in flight may still commit."""
         if conn.is_lost:
             return
-        conn.is_lost = True
+        conn.mark_lost()
         del self.connections[conn]
         self.writer.lost(conn)
         self.logins.lost(conn)
         if self.audit is not None:
             self.audit.lost(conn)
         conn.mark_closed()
-        self._rounds.readers.pop(conn, None)
+        self._rounds.remove_reader(conn)
         self._queues.drained(conn)
         self.streams.drop(conn)
         self.attachments.lost(conn)
@@ -163,6 +163,11 @@ class Gateway:
         self.traffic.left(conn.traffic)
         if self.attached.get(conn.session) is conn:
             del self.attached[conn.session]
+
+    def drain(self) -> None:
+        """Send all clients to other servers, because this one is stopping."""
+        self.draining = True
+        self.end_all("draining", "this server is stopping; reconnect to another")
 
     def end_all(self, reason: str, message: str) -> None:
         """Close every connection. The clients reconnect and resume their sessions."""
@@ -197,5 +202,3 @@ class Gateway:
         """Called by the timer: every TICK_MS while ``needs_ticks`` is true."""
         self.dispatcher.admit()
         self.attachments.tick()
-        if self.replies.dirty:
-            self.replies.flush()

@@ -75,7 +75,7 @@ class Results:
                 self._attachments.on_control(applied)
                 self._liveness.on_control(applied)
         if answered:
-            self._forwarder.progress += 1
+            self._forwarder.note_progress()
         for conn in revoked:
             self._replies.end(conn, "revoked", _REVOKED)
         self._dispatcher.admit()
@@ -83,12 +83,14 @@ class Results:
             if conn.waiting or conn.paused:
                 self._dispatcher.serve(conn)
         self._attachments.review_behind()
-        self._replies.flush()
+        self._replies.flush()  # Writes do not wait for the next loop iteration.
 
     def _publish(self, batch: AppliedBatch) -> list[Connection]:
         """Apply a change of the accounts, and then deliver the events. Returns the connections that
         the caller must close, after it has queued their replies."""
         affected = self._logins.take_affected()
+        # The batch's events and results would overtake older frames that are still in an outbox.
+        self._replies.flush()
         if len(affected) > REVIEWED_AT_ONCE:
             self._delivery.publish(batch, self._end_revoked(affected))
             return []

@@ -65,10 +65,10 @@ class Roster:
         self._adopted: tuple[int, Membership] | None = None
         """The (applied index, membership) adopted from a peer's hello. Invariant: the index was
         above this server's applied index at adoption."""
-        self.shown: dict[NodeId, str] = {}
+        self._shown: dict[NodeId, str] = {}
         """The peer address that each admitted server advertised in its hello."""
         self.membership = Membership()
-        self.feature_level = 0
+        self._feature_level = 0
         """The cluster's feature level. Peers below it would apply the log differently."""
         self.invited: dict[NodeId, str] = {}
         """A restored server's former peers, which are dialled although they are not members."""
@@ -85,6 +85,15 @@ class Roster:
         self.invite(self.invited)
         if self._adopted is not None and self._adopted[0] <= index:
             self._adopted = None
+
+    def set_feature_level(self, level: int) -> bool:
+        """Record the cluster's feature level, and return whether it has changed."""
+        has_changed, self._feature_level = level != self._feature_level, level
+        return has_changed
+
+    def note_address(self, peer: NodeId, address: str) -> None:
+        """Record the address that a peer has given in its handshake."""
+        self._shown[peer] = address
 
     def introduction(self, own: Hello, index: int) -> Hello:
         """The hello ``own``, updated with the applied ``index`` and the log's membership."""
@@ -110,7 +119,7 @@ class Roster:
         known = self.targets().get(peer, "")
         if peer in self._overrides:
             return (known,)
-        addresses = (known, self.shown.get(peer, ""), self._configured.get(peer, ""))
+        addresses = (known, self._shown.get(peer, ""), self._configured.get(peer, ""))
         # reconfig may list a server at a wildcard address, which would reach this host.
         return tuple(dict.fromkeys(it for it in addresses if it and not is_everywhere(it)))
 
@@ -150,10 +159,10 @@ class Roster:
         misfit = _misfit(own, hello)
         if misfit:
             return _refused(misfit)
-        if hello.feature_level < self.feature_level:
+        if hello.feature_level < self._feature_level:
             return _refused(
                 f"server {hello.node_id} supports feature level {hello.feature_level}, but the"
-                f" cluster is at level {self.feature_level}: upgrade that server"
+                f" cluster is at level {self._feature_level}: upgrade that server"
             )
         if not own.cluster_id or not hello.cluster_id:
             return self._judge_before_bootstrap(own, hello)

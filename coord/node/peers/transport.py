@@ -179,8 +179,7 @@ class PeerTransport:
 
     def set_feature_level(self, level: int) -> None:
         """Refuse peers that do not support the cluster's feature level."""
-        if level != self._roster.feature_level:
-            self._roster.feature_level = level
+        if self._roster.set_feature_level(level):
             self._review_links()
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
@@ -459,7 +458,7 @@ class PeerTransport:
             timer.cancel()
         link.accept(hello, verdict.standing)
         table[peer] = link
-        self._roster.shown[peer] = hello.peer
+        self._roster.note_address(peer, hello.peer)
         self._refusals.pop(peer, None)
         self.stopped.discard(peer)
         # A dialled link has sent its hello already, and repeats it only if it has changed.
@@ -485,7 +484,7 @@ class PeerTransport:
         if self._roster.adopt_membership(self.own, hello):
             self._dial_targets()
         link.hello = hello
-        self._roster.shown[hello.node_id] = hello.peer
+        self._roster.note_address(hello.node_id, hello.peer)
         self._review(link, report_always=True)
 
     def on_refused(self, link: PeerLink, reason: str) -> None:

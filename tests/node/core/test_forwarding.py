@@ -176,7 +176,7 @@ def test_no_progress_between_two_checks_resends(
     """A batch lost on the way goes out again; one that moves does not."""
     driver.raft.leader = PEER
     unapplied += [b"1"]
-    forwarder.progress += 1
+    forwarder.note_progress()
     forwarder.check_progress()
     forwarder.flush()
     assert driver.posted == []

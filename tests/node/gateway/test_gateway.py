@@ -409,6 +409,7 @@ def test_bad_admin_arguments_are_refused_and_harm_nobody(
 
     single.node.admin.call(stranger.conn, 5, rq.Admin(op, arguments))
 
+    single.run()
     assert stranger.reply(5).code < 0
     assert single.fatal is None
 

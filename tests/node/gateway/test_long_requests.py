@@ -433,7 +433,7 @@ def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries
         count_calls(monkeypatch, identity, "Acl"),
     )
     peer = zk.zoo(single)
-    peer.conn.identities = tuple(("digest", f"user-{n}:x") for n in range(8))
+    peer.conn.log_in(tuple(("digest", f"user-{n}:x") for n in range(8)))
     acl = [(perms, "auth", "") for perms in range(entries)]
 
     reply = peer.call(zk.multi(*(zk.create(f"/{n}", acl=acl) for n in range(30))))

@@ -64,7 +64,7 @@ def test_a_configured_dial_address_wins() -> None:
 def test_a_member_that_moved_is_looked_for_elsewhere() -> None:
     """Where the log has it, where it has said that it is, where it is configured."""
     made = roster(1, 2, 3)
-    made.shown[NodeId(2)] = "moved:1"
+    made.note_address(NodeId(2), "moved:1")
 
     assert made.addresses(NodeId(2)) == ("h2:2281", "moved:1", "c2:1")
     assert made.addresses(NodeId(3)) == ("h3:2281", "c3:1")
@@ -289,7 +289,7 @@ def test_a_malformed_hello_is_a_protocol_error(changes: dict[str, object]) -> No
 def test_a_server_below_the_feature_level_is_refused():
     """0.1.0 does not check the level itself, and would apply the log with other results."""
     made = roster(1, 2, 3)
-    made.feature_level = 2
+    made.set_feature_level(2)
 
     old = made.judge(hello(1), hello(2, feature_level=1))
 

@@ -74,8 +74,7 @@ class SimTransport:
 
     def set_feature_level(self, level: int) -> None:
         """Refuse peers that do not support the cluster's feature level."""
-        if level != self._roster.feature_level:
-            self._roster.feature_level = level
+        if self._roster.set_feature_level(level):
             self._review_links()
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:

@@ -81,7 +81,8 @@ class Audit:
         """Remember requests until they are answered."""
         codec = conn.codec
         if not isinstance(codec, _AuditedCodec):
-            codec = conn.codec = _AuditedCodec(self, conn)
+            codec = _AuditedCodec(self, conn)
+            conn.wrap_codec(codec)
         for xid, request, _, _ in items:
             if type(request) is not rq.Ping:
                 codec.pending.setdefault(xid, deque()).append(request)
@@ -106,15 +107,15 @@ class Audit:
         elif kind is rq.MultiRead and code == OK:
             code = next((one[0] for one in detail if one[0] in _DENIALS), OK)
         is_denied = code in _DENIALS or (code != OK and _name(kind) in _LOGINS)
-        if kind is rq.Sasl and code == OK and (conn.sasl_nonce or conn.sasl_exchange):
+        if kind is rq.Sasl and code == OK and conn.sasl.is_unfinished:
             return  # Only the challenge was sent.
         # HTTP records its own reads and denials, of which the gateway sees only some.
         is_wanted = (is_denied or self.reads) and _protocol(conn) != "http"
         if not (is_wanted or _is_always_recorded(request)):
             return
         record = {**_origin(conn), **_what(request)}
-        if kind is rq.Sasl and conn.sasl_user:
-            record["user"] = clip(conn.sasl_user)
+        if kind is rq.Sasl and conn.sasl.user:
+            record["user"] = clip(conn.sasl.user)
         record["result"] = "denied" if is_denied else "allowed"
         if code != OK:
             record["error"] = _name(BY_CODE.get(code, CoordError)).removesuffix("_error")

@@ -165,7 +165,7 @@ class Logins:
         if len(identities) > IDENTITIES_MAX:
             why = f"a connection can have at most {IDENTITIES_MAX} identities"
             raise AuthFailedError(why).at_limit("identities")
-        conn.identities = identities
+        conn.log_in(identities)
         self._identified[conn] = dependencies_of(identities)
         if self.verifier.accounts() is not self._accounts:  # A snapshot has replaced the accounts.
             self._accounts = None
@@ -177,14 +177,12 @@ class Logins:
 
     def _authorize(self, conn: Connection) -> None:
         proven, accounts = conn.identities or (), self.verifier.accounts()
-        conn.needs_login = self.is_required and is_anonymous(proven)
+        needs_login = self.is_required and is_anonymous(proven)
         # ``who`` ignores the Kerberos opt-in, and a waiting request can run before the connection
         # is closed.
         is_shut_out = method_of(proven) == kerberos.SCHEME and not accounts.is_current(proven, 0)
-        who = (
-            (authorization.NO_GRANTS,) if conn.needs_login or is_shut_out else accounts.who(proven)
-        )
-        conn.set_grants(who, is_confined=authorization.is_confined(who))
+        who = (authorization.NO_GRANTS,) if needs_login or is_shut_out else accounts.who(proven)
+        conn.set_grants(who, is_confined=authorization.is_confined(who), needs_login=needs_login)
 
     # --- revocation -----------------------------------------------------------------------------
 

@@ -41,7 +41,7 @@ class SaslLogins:
 
     def serve(self, conn: Connection, xid: int, request: rq.Sasl) -> None:
         """Reply with the next token. By default a failure ends the connection."""
-        if conn.sasl_exchange is not None or sasl.is_gssapi(request.token):
+        if conn.sasl.exchange is not None or sasl.is_gssapi(request.token):
             self._kerberos(conn, xid, request.token)
             return
         try:
@@ -52,7 +52,7 @@ class SaslLogins:
             self._replies.send(conn, conn.codec.reply(xid, 0, (token,)))
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
-        fields = {"address": conn.address, "user": clip(conn.sasl_user), "reason": str(error)}
+        fields = {"address": conn.address, "user": clip(conn.sasl.user), "reason": str(error)}
         log.warning("SASL login failed", extra=fields)
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
         if self._logins.continues_without_sasl(conn, xid, error):
@@ -67,8 +67,8 @@ class SaslLogins:
 
     def _kerberos(self, conn: Connection, xid: int, token: bytes) -> None:
         verifier = self._logins.verifier
-        exchange = conn.sasl_exchange or verifier.kerberos_exchange()
-        conn.sasl_exchange, conn.sasl_nonce, conn.sasl_user = None, b"", ""
+        exchange = conn.sasl.exchange or verifier.kerberos_exchange()
+        conn.sasl.reset()
         conn.pause(Pause.LOGIN)
         done = partial(self._checked, conn, xid, exchange)
         verifier.kerberos_step(exchange, token, conn.address, done)
@@ -83,9 +83,10 @@ class SaslLogins:
             if isinstance(outcome, CoordError):
                 raise outcome
             if isinstance(outcome, bytes):
-                conn.sasl_exchange, token = exchange, outcome
+                conn.sasl.await_token(exchange)
+                token = outcome
             else:
-                conn.sasl_user = value_of(USER, outcome)
+                conn.sasl.claim(value_of(USER, outcome))
                 self._logins.adopt(conn, outcome)
         except CoordError as error:
             conn.unpause(Pause.LOGIN)
@@ -95,13 +96,14 @@ class SaslLogins:
         self._replies.resume(conn, Pause.LOGIN)
 
     def _step(self, conn: Connection, token: bytes) -> bytes:
-        nonce, conn.sasl_nonce, conn.sasl_user = conn.sasl_nonce, b"", ""
+        nonce = conn.sasl.nonce
+        conn.sasl.reset()
         if not nonce:
             nonce = self._random_bytes(NONCE_BYTES).hex().encode()
             challenge = sasl.challenge(token, nonce)
-            conn.sasl_nonce = nonce
+            conn.sasl.await_response(nonce)
             return challenge
         response = sasl.parse_response(token, nonce)
-        conn.sasl_user = response.user
+        conn.sasl.claim(response.user)
         secret = self._logins.sasl(conn, response.user, lambda one: sasl.is_proven(response, one))
         return sasl.server_proof(response, secret)

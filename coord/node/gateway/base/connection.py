@@ -7,9 +7,12 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
+from coord.model import requests as rq
 from coord.model.acl import Identity, identities_of_address
 from coord.model.limits import WAITING_BYTES_MAX
 from coord.model.types import NO_SESSION, SessionId
+from coord.node.gateway.base.outbox import Outbox
+from coord.node.gateway.base.sasl_state import SaslState
 from coord.node.gateway.base.traffic import Traffic
 from coord.node.ports import ClientLink, Codec
 
@@ -85,7 +88,7 @@ def _bytes_of(value: Any) -> int:
 
 
 class Connection:
-    """State of one client connection. Only its own methods change its phase and pause reasons.
+    """One client connection. Other modules read its fields, but only its methods change them.
 
     Invariant: every request in ``waiting`` arrived after every write in ``in_flight``. A queued
     read is served only when ``in_flight`` is empty, and the writes behind it are proposed only
@@ -100,10 +103,7 @@ class Connection:
         "address",
         "client",
         "codec",
-        "dirty",
-        "events",
         "generation",
-        "handshake",
         "heard_ms",
         "identities",
         "in_flight",
@@ -121,9 +121,7 @@ class Connection:
         "paused",
         "phase",
         "prerequisites",
-        "sasl_exchange",
-        "sasl_nonce",
-        "sasl_user",
+        "sasl",
         "session",
         "timeout_ms",
         "traffic",
@@ -146,8 +144,6 @@ class Connection:
         """Whether the link has ended and the gateway has released the connection's resources."""
         self.session = NO_SESSION
         self.generation = 0
-        self.handshake = b""
-        """The key of the pending open or attach command in ``Attachments``."""
         self.timeout_ms = 0
         self.heard_ms = 0
         """When the last request arrived or reading was resumed, as of the latest tick."""
@@ -160,19 +156,14 @@ class Connection:
         """Whether roles or ``needs_login`` may restrict the connection's access."""
         self.needs_login = False
         """Whether the client is anonymous although this server requires a login."""
-        self.sasl_exchange: Callable[[bytes], Any] | None = None
-        """The Kerberos exchange that awaits its next token."""
-        self.sasl_nonce = b""
-        """The nonce of the SASL challenge that awaits its response."""
-        self.sasl_user = ""
-        """The name that the last SASL response claimed."""
+        self.sasl = SaslState()
         self.next_seq = 1
         """The sequence number of the next write. A write that is refused before it is proposed does
         not advance it, so a native client's later writes are refused as out of order."""
         self.acked = 0
         """The client has received the results of all writes up to this sequence number."""
         self.in_flight: deque[InFlight] = _NOTHING
-        """The proposed writes that are not answered yet, oldest first. Only ``launch`` adds any."""
+        """The proposed writes that are not answered yet, oldest first."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
         """By seq, the commands that are sent, and resent, ahead of a write in flight."""
         self.owed: deque[tuple[int, int]] = _NOTHING
@@ -180,13 +171,8 @@ class Connection:
         them."""
         self.owed_bytes = 0
         self.waiting: deque[Waiting] = _NOTHING
-        """The queued requests, oldest first. Only ``wait`` and ``wait_first`` add any, but
-        ``Writer`` replaces a deferred write in place once it is encoded."""
-        self.outbox: list[bytes] = []
-        self.events: list[tuple[int, bytes]] = []
-        """(revision, frame) of events and write results. The next flush sends them in revision
-        order, ahead of ``outbox``."""
-        self.dirty = False
+        """The queued requests, oldest first."""
+        self.outbox = Outbox()
         self.pause_reasons = 0
         """Bit set of :class:`Pause` reasons. A plain int, because every request tests it."""
         self.paused = False
@@ -195,8 +181,28 @@ class Connection:
         """An upper estimate of the bytes in ``waiting``, which ``weigh`` corrects at the limit."""
         self.traffic = Traffic()
 
+    def wrap_codec(self, wrapper: Codec) -> None:
+        """Encode all further output with ``wrapper``, which speaks the same protocol."""
+        self.codec = wrapper
+
+    def release_link(self, stand_in: ClientLink) -> None:
+        """Drop the reference to a link that has closed. Further output goes to ``stand_in``."""
+        self.link = stand_in
+
+    def heard(self, now_ms: int) -> int:
+        """Record that the client is alive, and return for how long it was silent."""
+        silent_ms, self.heard_ms = now_ms - self.heard_ms, now_ms
+        return silent_ms
+
+    # --- phases ---------------------------------------------------------------------------------
+
     def begin_handshake(self) -> None:
         self.phase = Phase.ATTACHING
+
+    def negotiate(self, client: str, timeout_ms: int) -> None:
+        """Record the client's name and the session timeout that the server grants."""
+        self.client = client
+        self.timeout_ms = timeout_ms
 
     def fail_handshake(self) -> None:
         """Return to NEW after a refusal or timeout, so that a native client can try again."""
@@ -205,7 +211,6 @@ class Connection:
     def attach(self, session: SessionId, generation: int, last_seq: int) -> None:
         """Complete the handshake once its entry is applied. Writes continue after ``last_seq``."""
         self.phase = Phase.ATTACHED
-        self.handshake = b""
         self.session = session
         self.generation = generation
         self.next_seq = last_seq + 1
@@ -217,21 +222,26 @@ class Connection:
 
     def silence(self) -> None:
         """Serve and send nothing more. Queued requests stay until ``mark_closed``."""
+        self.is_leaving = self.phase is Phase.ATTACHED and self.is_close_next
         self.phase = Phase.CLOSED
         self.pause(Pause.CLOSED)
 
     def reattach_to_close(self) -> None:
         """Let a silenced connection propose its queued close, right before ``mark_closed``."""
         self.outbox.clear()
-        self.events.clear()
         self.phase = Phase.ATTACHED
+
+    def mark_lost(self) -> None:
+        """Record that the link has ended. ``mark_closed`` follows once the queued writes are
+        proposed."""
+        self.is_lost = True
 
     def mark_closed(self) -> None:
         """Stop serving permanently, and drop queued requests and output."""
-        self.silence()
+        self.phase = Phase.CLOSED
+        self.pause(Pause.CLOSED)
         self.waiting.clear()
         self.outbox.clear()
-        self.events.clear()
 
     def pause(self, reason: Pause) -> None:
         """Queue further requests until ``Replies.resume`` is called with the same reason."""
@@ -240,25 +250,6 @@ class Connection:
     def unpause(self, reason: Pause) -> None:
         """Clear one reason. The caller serves the queued requests if no other remains."""
         self.pause_reasons &= ~int(reason)
-
-    @property
-    def identities_here(self) -> tuple[Identity, ...]:
-        """The proven identities, the address and the user's current grants. Reads are authorized
-        against these."""
-        if self._authorize is not None:
-            self._authorize(self)
-        return self._identities_here
-
-    def set_grants(self, who: tuple[Identity, ...], *, is_confined: bool) -> None:
-        """Replace the grants. ``who`` holds the proven identities together with their grants."""
-        self._identities_here = (*identities_of_address(self.address), *who)
-        self._authorize, self.is_confined = None, is_confined
-
-    def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
-        """Mark the grants as outdated and return them. ``authorize`` is called before their next
-        use, and must call ``set_grants``."""
-        self._authorize, self.is_confined = authorize, True
-        return self._identities_here
 
     @property
     def is_served(self) -> bool:
@@ -275,11 +266,60 @@ class Connection:
         """Whether a credential is being checked."""
         return bool(self.pause_reasons & int(Pause.LOGIN))
 
+    # --- identities -----------------------------------------------------------------------------
+
+    def log_in(self, identities: tuple[Identity, ...]) -> None:
+        """Replace the proven identities. The caller must then call ``set_grants``."""
+        self.identities = identities
+
+    @property
+    def identities_here(self) -> tuple[Identity, ...]:
+        """The proven identities, the address and the user's current grants. Reads are authorized
+        against these."""
+        if self._authorize is not None:
+            self._authorize(self)
+        return self._identities_here
+
+    def set_grants(
+        self, who: tuple[Identity, ...], *, is_confined: bool, needs_login: bool
+    ) -> None:
+        """Replace the grants. ``who`` holds the proven identities together with their grants."""
+        self._identities_here = (*identities_of_address(self.address), *who)
+        self._authorize, self.is_confined = None, is_confined
+        self.needs_login = needs_login
+
+    def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
+        """Mark the grants as outdated and return them. ``authorize`` is called before their next
+        use, and must call ``set_grants``."""
+        self._authorize, self.is_confined = authorize, True
+        return self._identities_here
+
+    # --- writes ---------------------------------------------------------------------------------
+
+    def acknowledge(self, seq: int) -> None:
+        """Record that the client has received the results of its writes up to ``seq``."""
+        self.acked = max(self.acked, seq)
+
+    def add_prerequisites(self, seq: int, commands: tuple[bytes, ...]) -> None:
+        self.prerequisites[seq] = commands
+
     def launch(self, seq: int, xid: int, command: bytes, cost: int) -> None:
-        """Record a proposed write."""
+        """Record a proposed write, which uses up its sequence number."""
+        self.next_seq = seq + 1
         if self.in_flight is _NOTHING:
             self.in_flight = deque()
         self.in_flight.append((seq, xid, command, cost))
+
+    def complete_write(self) -> InFlight:
+        """Remove and return the oldest write in flight, which has been applied."""
+        write = self.in_flight.popleft()
+        if self.prerequisites:
+            self.prerequisites.pop(write[0], None)
+        return write
+
+    def abandon_writes(self) -> None:
+        """Stop waiting for the writes in flight. They may still commit."""
+        self.in_flight.clear()
 
     def owe(self, seq: int, size: int) -> None:
         """Record that the result of write ``seq`` occupies ``size`` bytes until it is
@@ -294,6 +334,8 @@ class Connection:
         while self.owed and self.owed[0][0] <= self.acked:
             self.owed_bytes -= self.owed.popleft()[1]
 
+    # --- queued requests ------------------------------------------------------------------------
+
     def wait(self, waiting: Waiting) -> None:
         """Add a request to the end of the queue."""
         if self.waiting is _NOTHING:
@@ -305,6 +347,21 @@ class Connection:
         if self.waiting is _NOTHING:
             self.waiting = deque()
         self.waiting.appendleft(waiting)
+
+    def take_first(self) -> Waiting:
+        """Remove and return the first queued request."""
+        return self.waiting.popleft()
+
+    def replace_first(self, waiting: Waiting) -> None:
+        self.waiting[0] = waiting
+
+    def drop_waiting(self) -> None:
+        self.waiting.clear()
+
+    @property
+    def is_close_next(self) -> bool:
+        """Whether the first queued request closes the session."""
+        return bool(self.waiting) and type(self.waiting[0].request) is rq.Close
 
     @property
     def backlog(self) -> int:

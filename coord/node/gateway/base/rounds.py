@@ -52,6 +52,10 @@ class ReadRounds:
         self.readers[conn] = None
         return self.join()
 
+    def remove_reader(self, conn: Connection) -> None:
+        """Forget a connection that has no queued requests any more."""
+        self.readers.pop(conn, None)
+
     def wait(self, done: Callable[[bool], None]) -> None:
         """Call ``done`` with True after a new round, or with False after WAIT_MS_MAX."""
         self._callbacks.append((self.join(), self._clock.monotonic_ms() + WAIT_MS_MAX, done))
@@ -61,6 +65,10 @@ class ReadRounds:
         if self._driver.read_index(self.next_id):
             self.is_wanted = False
             self.next_id += 1
+
+    def confirm(self, round_id: int) -> None:
+        """Record that this server has applied a round's read index."""
+        self.confirmed = max(self.confirmed, round_id)
 
     def retry(self) -> None:
         """Request a new round, because the outstanding ones may never be confirmed."""

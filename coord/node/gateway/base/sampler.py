@@ -81,7 +81,7 @@ class Sampler:
         """Report on about the last ``interval_ms``, and keep sampling for as long again."""
         now_ms = self._clock.monotonic_ms()
         if self._traffic.sample is None:
-            self._traffic.sample = self._sample
+            self._traffic.start_sampling(self._sample)
             self._since_ms = now_ms
         self._until_ms = max(self._until_ms, now_ms + interval_ms + LINGER_MS)
         window_ms = min(WINDOW_MS_MAX, -(-interval_ms // 1_000) * 1_000)
@@ -97,7 +97,7 @@ class Sampler:
         if self._skip >= 2 * self._stride:
             self._skip, self._weight = 0, self._stride
         if self._clock.monotonic_ms() > self._until_ms:
-            self._traffic.sample = None
+            self._traffic.stop_sampling()
             self._samples.clear()
             self._reports.clear()
 

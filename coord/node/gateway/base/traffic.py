@@ -7,13 +7,14 @@ at most one sample per tick, so the cost of reading the clock does not grow with
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from coord.model.histogram import Histogram
 from coord.node.gateway.base.limit_hits import LimitHits
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable
 
     from coord.node.ports import Clock
 
@@ -24,6 +25,9 @@ LATENCY_BOUNDS_MS: Final[tuple[int, ...]] = (
 """The bucket 0 counts latencies below one millisecond."""
 SLOW_MS: Final = 500
 """A request that takes longer than this is counted as slow."""
+
+Items = Sequence[tuple[int, Any, int, int]]
+"""The requests of one socket read, each as (xid, request, seq, acked)."""
 
 
 class Latencies:
@@ -48,7 +52,7 @@ class Latencies:
 
 
 class Traffic:
-    """The counters of one connection. The gateway updates the fields directly."""
+    """The counters of one connection."""
 
     __slots__ = (
         "asked_ms",
@@ -85,6 +89,9 @@ class Traffic:
         """The applied revision when the last timed request was answered."""
         self.latencies = Latencies()
 
+    def count_sent(self, frames: int) -> None:
+        self.sent += frames
+
     def reset(self) -> None:
         """Reset the counters, and discard the latency measurement in progress."""
         self.received = self.sent = self.awaited = 0
@@ -115,7 +122,7 @@ class NodeTraffic:
         self.slow: dict[type, int] = defaultdict(int)
         """The number of timed requests that took longer than SLOW_MS, by type."""
         self.limits = LimitHits(clock)
-        self.sample: Callable[[Any, Sequence[tuple[int, Any, int, int]]], None] | None = None
+        self.sample: Callable[[Any, Items], None] | None = None
         """Takes a connection and the requests of one socket read. Set while ``coord top`` runs."""
         self._clock = clock
         self._received = 0
@@ -124,7 +131,22 @@ class NodeTraffic:
     def opened(self, traffic: Traffic) -> None:
         traffic.opened_wall_ms = self._clock.wall_ms()
 
-    def arrived(self, traffic: Traffic, request: type, tick_ms: int) -> None:
+    def start_sampling(self, sample: Callable[[Any, Items], None]) -> None:
+        self.sample = sample
+
+    def stop_sampling(self) -> None:
+        self.sample = None
+
+    def received(self, conn: Counted, items: Items, tick_ms: int) -> None:
+        """Count the requests of one socket read."""
+        traffic = conn.traffic
+        traffic.received += len(items)
+        if self.sample is not None:
+            self.sample(conn, items)
+        if traffic.tick_ms != tick_ms and items:
+            self._arrived(traffic, type(items[-1][1]), tick_ms)
+
+    def _arrived(self, traffic: Traffic, request: type, tick_ms: int) -> None:
         """Start to time a request unless one is being timed. Called for a connection's first socket
         read in each tick, with the type of the last request in that read."""
         traffic.tick_ms = tick_ms

@@ -239,12 +239,7 @@ class EventQueues:
         if queue is None:
             queue = self._open(conn, revision)
             self._update()
-        if conn.events or conn.outbox:
-            revision = self._tree.reader.revision
-            replies = sorted(conn.events, key=lambda pair: pair[0])
-            replies += [(revision, frame) for frame in conn.outbox]
-            conn.events.clear()
-            conn.outbox.clear()
+        if replies := conn.outbox.take_with_revisions(self._tree.reader.revision):
             if queue.replies is None:
                 queue.replies = deque()
             queue.replies.extend(replies)
@@ -278,7 +273,7 @@ class EventQueues:
     def write(self, conn: Connection, frames: list[bytes]) -> None:
         """Send frames at once, ahead of any that are queued."""
         traffic = conn.traffic
-        traffic.sent += len(frames)
+        traffic.count_sent(len(frames))
         if traffic.awaited:
             self._traffic.answered(traffic, conn.backlog, self._tree.reader.revision)
         conn.link.write(b"".join(frames))

@@ -62,7 +62,7 @@ class Jobs:
 
     def _run(self, conn: Connection, xid: int, steps: Steps[None]) -> Job:
         while conn.phase is not Phase.CLOSED and self.step(conn, xid, steps):
-            self._replies.flush()
+            self._replies.flush()  # The next step must see whether the socket is full.
             yield None
         steps.close()
         self._replies.resume(conn, Pause.JOB)

@@ -1,7 +1,8 @@
 """Sends replies and closes connections on behalf of all request handlers.
 
 Frames are collected in each connection's outbox, so that a flush makes one socket write per
-connection.
+connection. Queuing a frame schedules a flush for the next event loop iteration, so a handler need
+not flush. It does so only for ordering, back-pressure or latency.
 
 A watch event must be sent before any reply that reflects its change (guarantee 3 in
 docs/guide/guarantees.md). Otherwise a client could read the new state while it still assumes that
@@ -14,7 +15,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model import requests as rq
 from coord.model.limits import KIB
 from coord.node.gateway.base.connection import Pause, Phase
 from coord.node.scheduler import Scheduler, named
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.traffic import NodeTraffic
     from coord.node.gateway.base.tree import CurrentTree
     from coord.node.gateway.output.event_queues import EventQueues
+    from coord.node.ports import Loop
 
 LARGE_FRAME_BYTES: Final = 16 * KIB
 
@@ -36,7 +37,7 @@ LARGE_FRAME_BYTES: Final = 16 * KIB
 class Replies:
     """The output of one server's connections.
 
-    Invariant: a connection is in ``dirty``, once, exactly if its own ``dirty`` is set.
+    Invariant: a connection with output is in ``_dirty``, and a flush is then scheduled.
     """
 
     def __init__(
@@ -44,13 +45,17 @@ class Replies:
         tree: CurrentTree,
         traffic: NodeTraffic,
         queues: EventQueues,
+        loop: Loop,
         scheduler: Scheduler,
         events: GatewayEvents,
     ) -> None:
-        self.dirty: list[Connection] = []
+        self._dirty: dict[Connection, None] = {}
+        self._is_flush_scheduled = False
+        """Explicit flushes leave this set, so a loop iteration costs at most one callback."""
         self._tree = tree
         self._traffic = traffic
         self._queues = queues
+        self._loop = loop
         self._scheduler = scheduler
         self._events = events
 
@@ -58,14 +63,16 @@ class Replies:
 
     def mark(self, conn: Connection) -> None:
         """Include the connection in the next flush."""
-        if not conn.dirty:
-            conn.dirty = True
-            self.dirty.append(conn)
+        self._dirty[conn] = None
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
+            self._loop.call_soon(self._flush_scheduled)
 
     def put(self, conn: Connection, frame: bytes) -> None:
         """Queue a frame for the next flush."""
-        conn.outbox.append(frame)
-        self.mark(conn)
+        conn.outbox.add(frame)
+        if conn not in self._dirty:
+            self.mark(conn)
 
     def send(self, conn: Connection, frame: bytes) -> None:
         """Like ``put``, but flush a large frame at once, so that a full socket is noticed before
@@ -89,13 +96,12 @@ class Replies:
 
     def result(self, conn: Connection, revision: int, frame: bytes) -> None:
         """Queue a write's reply, after the events up to its revision and before any later ones."""
-        if conn.events or self._queues.is_active:
-            conn.events.append((revision, frame))
+        if self._queues.is_active:
+            conn.outbox.add_at(revision, frame)
         else:
-            conn.outbox.append(frame)
-        if not conn.dirty:
-            conn.dirty = True
-            self.dirty.append(conn)
+            conn.outbox.add_result(revision, frame)
+        if conn not in self._dirty:
+            self.mark(conn)
 
     def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
         """Send a frame with a large value. It is copied only if it must wait behind events."""
@@ -108,11 +114,11 @@ class Replies:
     def event(self, conn: Connection, revision: int, frame: bytes) -> None:
         """Send an event. It is written at once if no reply may have to precede it, so that the
         first of many watchers do not wait for the last."""
-        if conn.dirty or conn.in_flight:
-            conn.events.append((revision, frame))
+        if conn.in_flight or conn in self._dirty:
+            conn.outbox.add_at(revision, frame)
             self.mark(conn)
         elif conn.phase is not Phase.CLOSED:
-            conn.traffic.sent += 1
+            conn.traffic.count_sent(1)
             conn.link.write(frame)
 
     def answer_ping(self, conn: Connection, xid: int) -> None:
@@ -132,24 +138,20 @@ class Replies:
 
     def flush(self) -> None:
         """Write all queued frames to their sockets."""
-        dirty, self.dirty = self.dirty, []
+        if not self._dirty:
+            return
+        dirty, self._dirty = self._dirty, {}
         queues = self._queues
         for conn in dirty:
-            conn.dirty = False
             if queues.is_active and queues.divert(conn):
                 continue
-            if conn.events:
-                _merge_events(conn)
-            if conn.outbox:
-                frames = conn.outbox
-                data = frames[0] if len(frames) == 1 else b"".join(frames)
-                traffic = conn.traffic
-                traffic.sent += len(frames)
-                frames.clear()
-                if conn.phase is not Phase.CLOSED:
-                    if traffic.awaited:
-                        self._traffic.answered(traffic, conn.backlog, self._tree.reader.revision)
-                    conn.link.write(data)
+            frames = conn.outbox.take()
+            if frames and conn.phase is not Phase.CLOSED:
+                queues.write(conn, frames)
+
+    def _flush_scheduled(self) -> None:
+        self._is_flush_scheduled = False
+        self.flush()
 
     def resume(self, conn: Connection, reason: Pause) -> None:
         """Flush and clear a pause reason. Queued requests are served later, never in this call."""
@@ -163,10 +165,10 @@ class Replies:
         """Send what is queued, then close the connection."""
         if conn.phase is not Phase.CLOSED:
             self.flush()
-            if conn.waiting and type(conn.waiting[0].request) is not rq.Close:
+            if not conn.is_close_next:
                 # A queued close is kept and proposed, because its client will not reconnect to
                 # repeat it.
-                conn.waiting.clear()
+                conn.drop_waiting()
             self._queues.close(conn)
             self._events.on_closed(conn)
 
@@ -199,8 +201,6 @@ class Replies:
         for conn in conns:
             if conn.phase is Phase.CLOSED:
                 continue
-            if conn.phase is Phase.ATTACHED and conn.waiting:
-                conn.is_leaving = type(conn.waiting[0].request) is rq.Close
             revision = self._queues.revision_of(conn)
             revisions[conn] = current if revision is None else revision
             conn.silence()
@@ -229,7 +229,7 @@ def _stop_serving(conns: Iterable[Connection]) -> list[Connection]:
     closed = int(Pause.CLOSED)
     served = [conn for conn in conns if not conn.pause_reasons & closed]
     for conn in served:
-        conn.pause_reasons |= closed
+        conn.pause(Pause.CLOSED)
     return served
 
 
@@ -237,15 +237,3 @@ def _each(conns: list[Connection], close: Callable[[Connection], None]) -> Steps
     for conn in conns:
         close(conn)
         yield
-
-
-def _merge_events(conn: Connection) -> None:
-    """Move the connection's events and write results to the front of its outbox, by revision.
-
-    Events must precede every reply of the same or a later revision. A batch's events are queued
-    before its results, and the stable sort keeps that order. The replies in the outbox may reflect
-    the newest revision, so they come last.
-    """
-    merged = [frame for _, frame in sorted(conn.events, key=lambda pair: pair[0])]
-    conn.events.clear()
-    conn.outbox[:0] = merged

@@ -104,6 +104,8 @@ class Attachments:
         self._random_bytes = random_bytes
         self._pending: dict[bytes, _Pending] = {}
         """By secret hash (open) or nonce (attach), oldest first."""
+        self._keys: dict[Connection, bytes] = {}
+        """The key in ``_pending`` of each connection's handshake."""
         self._opening = 0
         """The number of pending handshakes that open a session."""
         self._spent: dict[bytes, int] = {}
@@ -129,8 +131,7 @@ class Attachments:
                 self._without_quorum(conn, xid, request)
                 return
             conn.pause(Pause.HANDSHAKE)
-        conn.client = request.client
-        conn.timeout_ms = self._clamp(request.timeout_ms or SESSION_TIMEOUT_MS)
+        conn.negotiate(request.client, self._clamp(request.timeout_ms or SESSION_TIMEOUT_MS))
         wanted = self._revision_needed(request)
         if wanted > self._store.machine.applied_index:
             wait_ms = min(conn.timeout_ms // 3, CATCH_UP_MS_MAX)
@@ -168,7 +169,7 @@ class Attachments:
         if is_ahead or not self._liveness.is_read_only or not read_only.is_content(conn):
             self._replies.close(conn)
             return
-        conn.timeout_ms = self._clamp(request.timeout_ms)
+        conn.negotiate(conn.client, self._clamp(request.timeout_ms))
         try:
             session, secret = read_only.admit(conn, request, self._store, self._random_bytes)
         except CoordError as error:
@@ -218,11 +219,12 @@ class Attachments:
 
     def _submit(self, key: bytes, pending: _Pending) -> None:
         self._pending[key] = pending
-        pending.conn.handshake = key
+        self._keys[pending.conn] = key
         self._forwarder.forward(pending.command)
 
     def _take(self, key: bytes) -> _Pending:
         pending = self._pending.pop(key)
+        del self._keys[pending.conn]
         if pending.session == NO_SESSION:
             self._opening -= 1
             self._spent[key] = self._now()
@@ -280,10 +282,10 @@ class Attachments:
             return
         (secret_hash,) = applied.body
         if secret_hash in self._pending:
-            self._forwarder.progress += 1
+            self._forwarder.note_progress()
             self._attach(self._take(secret_hash), applied, last_seq=0)
         elif secret_hash in self._spent:
-            self._forwarder.progress += 1
+            self._forwarder.note_progress()
             close = commands.close_session(applied.session, applied.generation, 1, 0)
             self._forwarder.forward(close)
 
@@ -300,24 +302,24 @@ class Attachments:
             error = SessionMovedError(f"session {old.session:#x} has moved to another connection")
             self._replies.end(old, "moved", str(error))
         if pending is not None:
-            self._forwarder.progress += 1
+            self._forwarder.note_progress()
             self._attach(pending, applied, last_seq)
 
     def _not_attached(self, session: int) -> None:
         """Fail all pending attaches of a session that had ended when an attach was applied."""
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._take(key)
-            self._forwarder.progress += 1
+            self._forwarder.note_progress()
             text = f"session {session:#x} has ended; see `coord why-session`"
             self._fail(pending.conn, pending.xid, SessionExpiredError(text))
 
     def _attach(self, pending: _Pending, applied: Applied, last_seq: int) -> None:
         conn = pending.conn
-        conn.heard_ms = self._liveness.now_ms
+        conn.heard(self._liveness.now_ms)
         conn.attach(SessionId(applied.session), applied.generation, last_seq)
         row = self._store.machine.sessions.get(conn.session)
         if row is not None:
-            conn.acked = row.acked
+            conn.acknowledge(row.acked)
             if row.results:
                 conn.owe(last_seq, row.result_bytes)
         self._by_session[conn.session] = conn
@@ -379,7 +381,6 @@ class Attachments:
             pending = self._take(key)
             text = "no leader accepted the session in time; try again"
             self._fail(pending.conn, pending.xid, NotReadyError(text))
-        self._replies.flush()
 
     def upkeep(self) -> None:
         """Report the sessions of waiting handshakes as alive. Called periodically."""
@@ -427,10 +428,10 @@ class Attachments:
         there is no quorum.
         """
         self._behind.pop(conn, None)
-        if conn.handshake in self._pending:
+        if conn in self._keys:
             # The command must not be resent, because a late attach would take the session away from
             # its client's next connection.
-            self._take(conn.handshake)
+            self._take(self._keys[conn])
 
     def unapplied(self) -> Iterable[bytes]:
         """Return the commands of the pending handshakes, which must be resent to a new leader."""

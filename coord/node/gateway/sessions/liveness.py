@@ -60,6 +60,10 @@ class Liveness:
         """The monotonic time at the last tick."""
         self._heartbeats = HeartbeatBatch(clock.monotonic_ms(), context.settings.grace_ms)
 
+    def read_clock(self) -> None:
+        """Update ``now_ms``. Called on each tick, and when requests arrive at an idle server."""
+        self.now_ms = self._clock.monotonic_ms()
+
     def heard(self, session: int) -> None:
         """Count a request as a heartbeat of its session.
 
@@ -104,8 +108,7 @@ class Liveness:
         self._confirmed(*message)
 
     def _confirmed(self, batch: int, refused: list[int], has_space: bool) -> None:
-        self._spaces.cluster_has_space = has_space
-        self._spaces.has_leader_reported = True
+        self._spaces.on_leader_report(has_space=has_space)
         if pings := self._heartbeats.acknowledged(batch, frozenset(refused)):
             self._scheduler.start(self._answer(pings), named("Ping"), Priority.CONTROL)
 
@@ -115,7 +118,7 @@ class Liveness:
         for ping in pings:
             assert isinstance(ping, _Ping)
             self._replies.answer_ping(ping.conn, ping.xid)
-            self._replies.flush()
+            self._replies.flush()  # The socket write must count against the time slice.
             yield None
 
     @property

@@ -82,7 +82,7 @@ class CatchUp:
             if conn.is_congested:
                 yield CONGESTED_MS
             elif advance(steps):
-                self._replies.flush()
+                self._replies.flush()  # The next step must see whether the socket is full.
                 yield None
             else:
                 break

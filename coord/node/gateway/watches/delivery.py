@@ -46,7 +46,7 @@ class Delivery:
         """The recipients found so far for the batch that is being matched."""
 
     def publish(self, batch: AppliedBatch, first: Steps[None] | None = None) -> None:
-        """Start to deliver a batch's events. The caller then queues its replies and flushes.
+        """Start to deliver a batch's events. The caller flushes first, then queues its replies.
 
         The steps in ``first`` run before matching, and other work waits for them too.
         """
@@ -55,8 +55,6 @@ class Delivery:
         if is_short and not self._registry.total():
             self._streams.update_listings(batch.changes)
             return
-        if self._replies.dirty:
-            self._replies.flush()
         steps = self._match(batch) if first is None else chain(first, self._match(batch))
         if advance(steps):
             fields: dict[str, object] = {"request": "match watches", "revision": batch.last}

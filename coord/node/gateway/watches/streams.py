@@ -138,7 +138,7 @@ class Streams:
                 if self._registry.is_open(stream):
                     frame = bookmark_frame(conn, stream.watch_id, self._tree.reader.revision)
                     self._replies.send(conn, frame)
-            self._replies.flush()
+            self._replies.flush()  # The socket writes must count against the time slice.
             yield
 
     def has_any(self, conn: Connection) -> bool:

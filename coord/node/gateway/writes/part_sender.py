@@ -51,7 +51,7 @@ class PartSender:
         for session, generation, seq, number in parts:
             for conn, write in list(self._writes.items()):
                 if (conn.session, conn.generation, write.seq) == (session, generation, seq):
-                    self._forwarder.progress += 1
+                    self._forwarder.note_progress()
                     self._send(conn, number + 1 + PARTS_AHEAD)
 
     def finish(self, conn: Connection) -> None:

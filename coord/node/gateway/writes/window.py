@@ -59,6 +59,10 @@ class Window:
         self._used = 0
         self._queue: dict[Connection, None] = {}
 
+    def check_space(self) -> None:
+        """Update ``has_space``. Called on every tick."""
+        self.has_space = self._spaces.accepts_writes()
+
     def refusal(self, conn: Connection, command: Command) -> CoordError | None:
         """Check the hard limits and the disk. A refused write does not use its seq."""
         if not conn.is_zookeeper and (overload := self._overload()):
@@ -146,5 +150,5 @@ class Window:
         """Stop counting the writes of a connection that has ended."""
         for _, _, command, cost in conn.in_flight:
             self.leave(len(command), cost)
-        conn.in_flight.clear()
+        conn.abandon_writes()
         self._queue.pop(conn, None)

@@ -71,7 +71,7 @@ class Writer:
             assert conn.phase is Phase.ATTACHED, "a ZooKeeper connection is paused until attached"
             seq = conn.next_seq
             acked = seq - 1
-        conn.acked = max(conn.acked, acked)
+        conn.acknowledge(acked)
         if type(request) is rq.Close:
             self._parts.finish(conn)
             close = commands.close_session(conn.session, conn.generation, seq, acked)
@@ -115,7 +115,7 @@ class Writer:
             outcome = yield from self._encoder.encode_in_steps(conn, write)
         except TooLargeError as error:
             outcome = error.with_traceback(None)
-        conn.waiting[0] = Waiting(xid, outcome, 0, 0, 0)
+        conn.replace_first(Waiting(xid, outcome, 0, 0, 0))
 
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
         """Propose the connection's next write, or refuse it, or queue it for the window."""
@@ -133,7 +133,7 @@ class Writer:
             self._window.wait(conn)
             return
         if command.prerequisites:
-            conn.prerequisites[command.seq] = command.prerequisites
+            conn.add_prerequisites(command.seq, command.prerequisites)
             for prerequisite in command.prerequisites:
                 self._forwarder.forward(prerequisite)
         if command.result_bytes:
@@ -141,7 +141,6 @@ class Writer:
         self._launch(conn, xid, command.seq, command.payload, cost)
 
     def _launch(self, conn: Connection, xid: int, seq: int, payload: bytes, cost: int) -> None:
-        conn.next_seq = seq + 1
         conn.launch(seq, xid, payload, cost)
         self._window.enter(len(payload), cost)
         self._parts.send(conn, seq, payload)
@@ -200,9 +199,7 @@ class Writer:
             return False
         if in_flight[0][0] != applied.seq:
             return False
-        _, xid, command, cost = in_flight.popleft()
-        if conn.prerequisites:
-            conn.prerequisites.pop(applied.seq, None)
+        _, xid, command, cost = conn.complete_write()
         self._window.leave(len(command), cost)
         if applied.code == OK:
             frame = conn.codec.reply(xid, applied.index, applied.body)
@@ -234,7 +231,7 @@ class Writer:
         the identity of later writes, and at a request that ends the connection.
         """
         waiting = tuple(conn.waiting)
-        conn.waiting.clear()
+        conn.drop_waiting()
         for xid, request, seq, acked, _ in waiting:
             kind = type(request)
             if kind is Command:

@@ -158,7 +158,7 @@ class Caller:
 
     def close(self) -> None:
         """The gateway ends the connection."""
-        self.conn.link = _ClosedLink()
+        self.conn.release_link(_ClosedLink())
         self._ended = self._ended or ConnectionLostError("the server closed the connection")
         answers, self._answers = self._answers, {}
         for answer in answers.values():
