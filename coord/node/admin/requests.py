@@ -318,7 +318,7 @@ class Admin:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
             self._features.require_upgraded(leader)  # An older one does not know the operation.
-        self.calls.ask(conn, leader, request, done)
+        self.calls.ask(conn, leader, request, done, as_leader=True)
 
     def lost(self, conn: Connection) -> None:
         """Forget the requests of a closed connection."""
@@ -344,11 +344,9 @@ class Admin:
 
     def _reply(self, conn: Connection, xid: int, body: list[Any]) -> None:
         self._replies.reply(conn, xid, tuple(body))
-        self._replies.flush()
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
         self._replies.send(conn, conn.codec.error(xid, self.reader.revision, error))
-        self._replies.flush()
 
     # --- operations -----------------------------------------------------------------------------
 
