@@ -109,7 +109,7 @@ def hello_of(config: Config, store: MemberStore) -> Hello:
         process=os.urandom(PROCESS_BYTES),
         cluster_id=store.cluster_id or b"",
         history_id=store.machine.history_id,
-        empty=store.is_empty() or store.log.is_guest,
+        empty=store.is_empty() or store.log.is_unlisted,
         membership=membership,
         initial=digest_of(initial_members(config)),
         feature_level=FEATURE_LEVEL,

@@ -200,7 +200,7 @@ class Member:
             store.incarnation,
             self._random.randbytes(PROCESS_BYTES),
             cluster_id=store.cluster_id or b"",
-            empty=store.is_empty() or store.log.is_guest,
+            empty=store.is_empty() or store.log.is_unlisted,
             membership=membership,
             initial=digest_of(cluster.initial),
             feature_level=self.version,

@@ -112,7 +112,7 @@ class Housekeeping:
 
         Returns True only from the call that starts the write.
         """
-        is_due = self._store.log.is_guest and not self._is_settling
+        is_due = self._store.log.is_unlisted and not self._is_settling
         if not is_due or not self._driver.raft.is_settled:
             return False
         self._is_settling = True

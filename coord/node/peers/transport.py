@@ -38,7 +38,7 @@ DIAL_TIMEOUT_S: Final = 1.0
 HELLO_TIMEOUT_S: Final = 2.0
 PROBE_TIMEOUT_S: Final = 0.3
 """How long a connected process has to answer a probe before another with its id replaces it."""
-STRANGERS_MAX: Final = 64
+HANDSHAKES_MAX: Final = 64
 """The limit on connections that have not completed the handshake."""
 
 log = logging.getLogger(__name__)
@@ -155,7 +155,7 @@ class PeerTransport:
         self._outgoing: dict[NodeId, PeerLink] = {}
         self._incoming: dict[NodeId, PeerLink] = {}
         """Invariant: a link in either table has been accepted and is not known to be dead."""
-        self._strangers: dict[PeerLink, asyncio.TimerHandle] = {}
+        self._handshakes: dict[PeerLink, asyncio.TimerHandle] = {}
         self._probed: dict[PeerLink, tuple[PeerLink, Hello, asyncio.TimerHandle]] = {}
         """For each link being probed: the new link with the same id, its hello, and the timer."""
         self._refusals: dict[NodeId, str] = {}
@@ -219,10 +219,10 @@ class PeerTransport:
         for _, _, deadline in self._probed.values():
             deadline.cancel()
         self._probed.clear()
-        for link, deadline in self._strangers.items():
+        for link, deadline in self._handshakes.items():
             deadline.cancel()
             link.abort("shutting down")
-        self._strangers.clear()
+        self._handshakes.clear()
         for link in [*self._outgoing.values(), *self._incoming.values()]:
             link.send_control({"stopping": True})
             link.close("shutting down")
@@ -372,11 +372,11 @@ class PeerTransport:
 
     def on_connected(self, link: PeerLink) -> None:
         """Start the handshake's timeout, and send the first hello if this server dialled."""
-        if self._closing or len(self._strangers) >= STRANGERS_MAX:
+        if self._closing or len(self._handshakes) >= HANDSHAKES_MAX:
             link.abort("too many connections awaiting a handshake")
             return
         loop = asyncio.get_running_loop()
-        self._strangers[link] = loop.call_later(HELLO_TIMEOUT_S, link.abort, "handshake timed out")
+        self._handshakes[link] = loop.call_later(HELLO_TIMEOUT_S, link.abort, "handshake timed out")
         if link.dialled:
             link.tell(replace(self.own, to=link.dialled))
 
@@ -420,7 +420,7 @@ class PeerTransport:
             dialler.last_error = reason
         if self._refusals.get(peer) == reason:
             return
-        if len(self._refusals) >= STRANGERS_MAX:
+        if len(self._refusals) >= HANDSHAKES_MAX:
             self._refusals.clear()
         self._refusals[peer] = reason
         log.warning("peer refused", extra={"peer": peer, "at": link.address, "reason": reason})
@@ -477,7 +477,7 @@ class PeerTransport:
         if verdict.standing is Standing.REFUSED:
             link.refuse(verdict.reason)
             return
-        timer = self._strangers.pop(link, None)
+        timer = self._handshakes.pop(link, None)
         if timer is not None:
             timer.cancel()
         link.accept(hello, verdict.standing)
@@ -528,7 +528,7 @@ class PeerTransport:
     def on_closed(self, link: PeerLink, reason: str) -> None:
         """Forget the link, and report the peer as lost if its process has no other link. A new
         connection that was waiting for this link's probe is then considered again."""
-        timer = self._strangers.pop(link, None)
+        timer = self._handshakes.pop(link, None)
         if timer is not None:
             timer.cancel()
         if link.tls_error is not None:

@@ -112,7 +112,7 @@ def charge(tree: QuotaTree, raw: bytes, nodes: int, size: int) -> None:
     _write_stats(tree, root, stats)
 
 
-def node_came(tree: QuotaTree, raw: bytes) -> None:
+def after_create(tree: QuotaTree, raw: bytes) -> None:
     """Handle a create below /zookeeper/quota. A limits znode activates the quota, and a stats znode
     receives the subtree's current usage."""
     root, name = _split(raw)
@@ -134,17 +134,17 @@ def measure_ahead(tree: QuotaTree, path: str) -> Iterator[None]:
     tree.measured = (b"", 0, 0)
     root, _ = _split(path.encode())
     # Below /zookeeper, the create itself can change what is counted.
-    if has_counted(path) and not root.startswith(_SYSTEM):
+    if is_stats_path(path) and not root.startswith(_SYSTEM):
         yield from _measure(tree, root)
 
 
-def has_counted(path: str) -> bool:
+def is_stats_path(path: str) -> bool:
     """Whether ``path`` is a quota's stats znode, whose creation counts the subtree."""
     root, name = _split(path.encode())
     return path.startswith(f"{QUOTA}/") and bool(root) and name == _STATS
 
 
-def node_went(tree: QuotaTree, raw: bytes) -> None:
+def after_delete(tree: QuotaTree, raw: bytes) -> None:
     """Handle a delete below /zookeeper/quota. Deleting a limits znode ends the quota."""
     root, name = _split(raw)
     if name == _LIMITS:

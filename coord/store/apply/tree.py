@@ -490,7 +490,7 @@ class Tree:
             _new(Change, (DELETED, path, self.index, None, None, before[:STAT_BYTES], data, acl))
         )
         if raw.startswith(_QUOTAS):
-            quotas.node_went(self, raw)
+            quotas.after_delete(self, raw)
         elif self.limited:
             quotas.charge(self, raw, -1, -Node.of(record).data_length)
 
@@ -619,7 +619,7 @@ class Tree:
         tail = data
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
-            tail = self._bear_blob(data)
+            tail = self._store_blob(data)
         extra = TTL_FIELDS.pack(ttl_ms, self.log_ms) if flags & TTL else b""
         shape = pack_shape(flags, len(acl), len(raw))
         record = b"".join((stamped, shape, raw, acl, extra, tail))
@@ -638,7 +638,7 @@ class Tree:
         self.row.append(_pack_change_head(CREATED, previous, 0, len(after)) + after)
         self.changes.append(_new(Change, (CREATED, path, self.index, stat, data, None, None, acl)))
         if raw.startswith(_QUOTAS):
-            quotas.node_came(self, raw)
+            quotas.after_create(self, raw)
         elif self.limited:
             quotas.charge(self, raw, 1, len(data))
         return stat
@@ -660,7 +660,7 @@ class Tree:
         flags, tail = node.flags & ~(BLOB | NULL) | (NULL if value is None else 0), data
         if length > INLINE_DATA_BYTES_MAX:
             flags |= BLOB
-            tail = self._bear_blob(data)
+            tail = self._store_blob(data)
         middle = record[FLAGS_AT + 1 : node.ttl_at]
         if flags & TTL:
             ttl_ms, _ = TTL_FIELDS.unpack_from(record, node.ttl_at)
@@ -680,7 +680,7 @@ class Tree:
         most = self.bounds.value_bytes
         return TooLargeError(f"{length} bytes for {path}; at most {most} are allowed")
 
-    def _bear_blob(self, data: bytes) -> bytes:
+    def _store_blob(self, data: bytes) -> bytes:
         """Store data in the table ``blobs``, and return its key."""
         index, ordinal = self._blob
         self._blob = (self.index, ordinal + 1 if index == self.index else 0)

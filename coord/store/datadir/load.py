@@ -220,7 +220,7 @@ class Loader:
                 sessions = SessionBatch(SessionTable())
                 tree = Tree(txn, open_tables(env), self._keys, sessions, 0, frozenset(), Accounts())
                 for raw in self._quota_paths:
-                    quotas.node_came(tree, raw)
+                    quotas.after_create(tree, raw)
                 txn.commit()
             machine.flush_tree()
 

@@ -69,7 +69,7 @@ class LogWrite:
     generation, so that a restart rebuilds the tree instead of opening the old one."""
     shutdown_marker: CleanShutdownMarker | None = None
     settled: bool = False
-    """Clears ``RaftLog.is_guest``."""
+    """Clears ``RaftLog.is_unlisted``."""
 
 
 class Begun:
@@ -124,7 +124,7 @@ class RaftLog:
                 self._cluster_id: bytes | None = self._load(txn, CLUSTER)
                 self._hard_state: HardState = self._load(txn, HARD_STATE) or HardState()
                 self._membership: Membership = self._load(txn, MEMBERSHIP) or Membership()
-                self._is_guest = bool(self._load(txn, GUEST))
+                self._is_unlisted = bool(self._load(txn, GUEST))
                 self._shutdown_marker: CleanShutdownMarker = (
                     self._load(txn, SHUTDOWN_MARKER) or CleanShutdownMarker()
                 )
@@ -235,13 +235,13 @@ class RaftLog:
         return self._identity
 
     @property
-    def is_guest(self) -> bool:
+    def is_unlisted(self) -> bool:
         """Whether the server has joined a running cluster but no committed membership lists it yet.
 
         If the cluster does not know such a server, that does not mean that it was removed or
         replaced. The leader that admitted it may have failed before replicating the change.
         """
-        return self._is_guest
+        return self._is_unlisted
 
     @property
     def cluster_id(self) -> bytes | None:
@@ -381,7 +381,7 @@ class RaftLog:
         if write.shutdown_marker is not None:
             self._shutdown_marker = write.shutdown_marker
         if write.settled:
-            self._is_guest = False
+            self._is_unlisted = False
         if write.install is not None and self._view.marker == write.install:
             self._membership = write.install.membership
         if write.install is not None or write.compact_before is not None:
@@ -393,12 +393,12 @@ class RaftLog:
         self._shutdown_marker = shutdown_marker
 
     def join(self, cluster_id: bytes) -> None:
-        """Record that the server joins a running cluster, and set ``is_guest``. Blocks until both
+        """Record that the server joins a running cluster, and set ``is_unlisted``. Blocks until both
         are durable. Raises StorageError."""
         assert self._cluster_id in {None, cluster_id}, "a directory never changes its cluster"
         self._write_meta(GUEST, True)
         self._write_meta(CLUSTER, cluster_id)
-        self._is_guest, self._cluster_id = True, cluster_id
+        self._is_unlisted, self._cluster_id = True, cluster_id
 
     def bootstrap(self, cluster_id: bytes, first: LogSlice, membership: Membership) -> None:
         """Write the cluster id, the first term and the entry with the initial membership in one

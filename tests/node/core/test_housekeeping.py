@@ -91,11 +91,11 @@ def test_a_guest_is_one_no_more_when_its_cluster_knows_it_for_good() -> None:
     """From then on it can only have been replaced or removed."""
     single = Single()
     single.store.log.join(b"c" * 16)
-    assert single.store.log.is_guest
+    assert single.store.log.is_unlisted
 
     single.pass_ms(2 * UPKEEP_MS)
 
-    assert not single.store.log.is_guest
+    assert not single.store.log.is_unlisted
 
 
 def test_a_new_snapshot_is_offered_without_waiting_for_a_tick():

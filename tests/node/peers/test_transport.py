@@ -521,7 +521,7 @@ async def test_a_silent_connection_is_closed(start: Start, monkeypatch: pytest.M
 
 async def test_strangers_are_few(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """Past the bound a new connection is closed before its hello."""
-    monkeypatch.setattr(module, "STRANGERS_MAX", 1)
+    monkeypatch.setattr(module, "HANDSHAKES_MAX", 1)
     first = await start(1)
     silent = await RawPeer.dial(first)
     late = await RawPeer.dial(first)

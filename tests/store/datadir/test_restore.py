@@ -149,7 +149,7 @@ def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> Non
     assert member.incarnation == store.incarnation != 77
     assert marker is not None
     assert marker.membership == membership
-    assert not store.log.is_guest
+    assert not store.log.is_unlisted
     store.close(clean=True)
 
 

@@ -285,25 +285,25 @@ def test_bootstrap_is_one_transaction(env: Environment) -> None:
         log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
 
-def test_a_node_that_joined_is_a_guest_until_it_is_settled(env: Environment) -> None:
+def test_a_server_that_joined_is_unlisted_until_it_is_settled(env: Environment) -> None:
     """Being listed is not enough: the leader that listed it may be lost, and the entry with it."""
     log = RaftLog(env)
     log.join(b"cluster")
     states = []
     for write in (LogWrite(), LogWrite(membership=MEMBERS), LogWrite(settled=True), LogWrite()):
         log.write([write])
-        states.append((log.is_guest, RaftLog(env).is_guest))
+        states.append((log.is_unlisted, RaftLog(env).is_unlisted))
 
     assert states == [(True, True), (True, True), (False, False), (False, False)]
 
 
-def test_an_initial_member_is_nobodys_guest(env: Environment) -> None:
+def test_an_initial_member_is_not_unlisted(env: Environment) -> None:
     """Its own entry lists it."""
     log = RaftLog(env)
     log.bootstrap(b"cluster", make_slice(1, [b""]), MEMBERS)
 
-    assert not log.is_guest
-    assert not RaftLog(env).is_guest
+    assert not log.is_unlisted
+    assert not RaftLog(env).is_unlisted
 
 
 def test_bytes_since_the_snapshot(env: Environment) -> None:

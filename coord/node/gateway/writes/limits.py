@@ -27,7 +27,7 @@ from coord.model.znode import CreateMode
 from coord.node.gateway.base.limit_hits import REFUSED_EARLIER, check_operation_count
 from coord.node.gateway.writes.quota_writes import SINGLE
 from coord.protocol.zookeeper.operations import foreign_prefix
-from coord.store.apply.quotas import has_counted
+from coord.store.apply.quotas import is_stats_path
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -188,7 +188,7 @@ def _creates_ephemeral(operation: Any) -> bool:
 def _check_quota_scans(operations: Sequence[Any]) -> None:
     """Refuse a multi that makes apply count several subtrees. Release 0.1.0 serves no requests
     while it counts one."""
-    if sum(type(each) is rq.Create and has_counted(each.path) for each in operations) > 1:
+    if sum(type(each) is rq.Create and is_stats_path(each.path) for each in operations) > 1:
         text = f"a transaction that creates several zookeeper_stats znodes {_UPGRADE}"
         raise BadArgumentsError(text).at_limit("feature_level")
 
