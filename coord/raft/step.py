@@ -148,7 +148,7 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
     if raft.election_elapsed >= raft.config.election_ticks_min:
         raft.election_elapsed = 0
         if raft.config.check_quorum and not _hears_a_majority(raft):
-            election.step_down(raft, "no majority in touch")
+            election.step_down(raft, "no reply from a majority")
             return
     transfer.tick(raft)
     snapshots.tick(raft)
