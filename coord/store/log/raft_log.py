@@ -393,8 +393,8 @@ class RaftLog:
         self._shutdown_marker = shutdown_marker
 
     def join(self, cluster_id: bytes) -> None:
-        """Record that the server joins a running cluster, and set ``is_unlisted``. Blocks until both
-        are durable. Raises StorageError."""
+        """Record that the server joins a running cluster, and set ``is_unlisted``. Blocks until
+        both are durable. Raises StorageError."""
         assert self._cluster_id in {None, cluster_id}, "a directory never changes its cluster"
         self._write_meta(GUEST, True)
         self._write_meta(CLUSTER, cluster_id)
