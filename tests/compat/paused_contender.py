@@ -1,4 +1,7 @@
-"""Acquires /l/lock with a released client, pausing before one step until /resume exists."""
+"""Acquires /l/lock with a released client, pausing before one step until /resume exists.
+
+It patches a private class of 0.1.0, so the current client cannot import it.
+"""
 
 from __future__ import annotations
 

@@ -15,8 +15,8 @@ from coord.node.core.lock_paths import LockPathSweeper
 from coord.testing import Cluster
 from coord.testing.server import NodeSettings
 from coord_client import Lock, connect
-from tests.compat import contender, paused_contender
-from tests.compat.releases import CURRENT, for_releases
+from tests.compat import contender
+from tests.compat.releases import CURRENT, HERE, for_releases
 from tests.compat.servers import Server
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
@@ -82,7 +82,7 @@ async def test_released_client_acquires_a_lock_that_became_unused(released_sourc
     """Its session expires before or after it joins the queue. The parent is a lock path too."""
     async with connect(sweeping.hosts) as client:
         async with Lock(client, "/l"), Lock(client, "/l/lock") as hold:
-            arguments = (paused_contender.__file__, sweeping.hosts, step)
+            arguments = (HERE / "paused_contender.py", sweeping.hosts, step)
             released = asyncio.create_task(asyncio.to_thread(released_source.output, *arguments))
             await until(client, "/paused", exists=True)
             await sweeping.expire("released")
