@@ -112,8 +112,9 @@ def open_sessions(server, root, timeout_ms=60_000):
 def resume_sessions(server, root, sessions):
     """Check that sessions kept their password, ephemeral znode, lock and last write result."""
     session_id, password = sessions["zookeeper"]
+    # A reconnect sets a new timeout. Ask for the longest, because nothing keeps the session alive.
     with Wire(
-        server.address, timeout_ms=60_000, session_id=session_id, password=bytes.fromhex(password)
+        server.address, timeout_ms=400_000, session_id=session_id, password=bytes.fromhex(password)
     ) as wire:
         assert wire.is_valid
         reply = wire.call("exists", {"path": f"{root}/ephemeral", "watch": False})
