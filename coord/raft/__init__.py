@@ -38,7 +38,7 @@ The driver's contract
     last chunk until that call, Raft neither accepts entries nor campaigns.
 12. Call ``snapshot_available`` after taking a snapshot, and ``compacted(first)`` before compacting
     the log; Raft then reads nothing below ``first``. Never compact beyond the applied index or
-    ``storage.snapshot()``. Keep the term and membership at the compaction point.
+    ``storage.snapshot()``. Keep the marker that ``Storage.initial_state`` describes.
 13. Call ``link_lost(peer)`` when a connection closes and ``unreachable(peer)`` when outgoing
     messages are dropped. Messages may be lost, duplicated, delayed or reordered.
 14. Never modify entries, payload lists or messages: they are shared without copying.

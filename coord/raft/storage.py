@@ -17,8 +17,8 @@ class Storage(Protocol):
     def initial_state(self) -> tuple[HardState, Membership, SnapshotMeta | None]:
         """The hard state, the newest appended membership, and the compaction marker.
 
-        The marker gives the index and term of the entry before the first, and the configuration in
-        force at that entry. Its other fields are unused.
+        The marker gives the index and term of the entry before the first, and a committed
+        configuration: the one in force at that entry, or a later one. Its other fields are unused.
         """
         ...
 

@@ -15,11 +15,10 @@ The layers, lowest first:
 - ``tables``: schema and record formats of the replicated state
 - ``apply``: the state machine; its request error messages are replicated and must not change
 - ``query``: reads of the tree and its history
-- ``lookahead``: results of short entries while a long one is being applied
 - ``recovery``: snapshots, tree recovery and disk space
 - ``store`` and ``memory_store``: ``MemberStore`` and the simulated disk
 - ``datadir``: opening, verifying, repairing and restoring a data directory
 
-``coord.app`` opens the store and ``coord.node`` uses it. It may import ``coord.model`` and
+``coord.app`` opens the store and ``coord.node`` uses it. The store may import ``coord.model`` and
 ``coord.raft``. File formats and recovery are described in ``docs/internals/storage.md``.
 """

@@ -78,8 +78,9 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
             _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(ctx, *arguments)
-        # The next two also serve as `commands.level_barrier`. A tree that has passed the barrier
-        # must keep out the same releases, even if it is stored before the raise.
+        # The next two also precede a raise of the feature level, to stop older releases that replay
+        # the log (``commands.level_barrier``). A tree stored between the barrier and the raise
+        # would let them skip the barrier, so its format must already make them refuse it.
         case commands.DROP_HISTORY:
             ctx.require_level(HISTORY_DROP_LEVEL)
             yield from drop_history(ctx, *arguments)

@@ -65,7 +65,8 @@ def _next_waiter(tree: Tree, lock: str, released: int) -> bytes | None:
     if not first.flags & WAITER or first.data_length > _BYTES_MAX:
         return None
     # The grant bypasses the ACL check, because the waiter's identities are not known here. The
-    # waiter passed the lock's ACL when it inherited it, so that ACL must still be the same.
+    # waiter passed that check when it created its contender, which copied the lock's ACL. The
+    # grant is therefore made only if the two ACLs are still equal.
     return queue[0] if packed_acl_of(queue[0]) == packed_acl_of(parent) else None
 
 

@@ -39,7 +39,7 @@ from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 TREE_PREFIX: Final = "tree-"
 REVOKED_FILE: Final = "revoked.pem"
 """A copy of the TLS revocation lists in force. Repair and restore keep it, because without it the
-server would not notice that the original has lost entries."""
+server would forget the revoked certificates if the configured lists were lost."""
 SNAPSHOTS: Final = "snapshots"
 SNAPSHOT_SUFFIX: Final = ".snapshot"
 _PART_SUFFIX: Final = ".part"

@@ -5,7 +5,8 @@ created in a temporary directory and renamed, because LMDB syncs neither its fir
 directory. A crash could otherwise leave an invalid file, or an empty one that LMDB would silently
 initialise again.
 
-LMDB's locks do not survive a fork: spawn child processes while an environment is open.
+LMDB's locks do not survive a fork. While an environment is open, a child process must execute a new
+program instead of continuing as a copy of its parent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds raises of the feature level that an older release would replay without stopping."""
+"""Finds raises of the feature level that an older release would replay without stopping.
+
+A barrier is an entry just before the raise, of a kind at which older releases stop
+(``commands.level_barrier``).
+"""
 
 from __future__ import annotations
 
