@@ -373,8 +373,8 @@ class Cluster:
     def _check_room(self) -> None:
         """Check that every member accepts writes again, now that all disks have free space.
 
-        A server checks its disk once per tick, and the last disks may have been repaired less than
-        a tick ago, so this waits briefly.
+        A server that refuses writes checks its disk once per tick, and the last disks may have been
+        repaired less than a tick ago, so this waits briefly.
         """
         self.kernel.run_while(lambda: bool(self._refusing()), self.kernel.now_us + ROOM_US)
         refusing = self._refusing()

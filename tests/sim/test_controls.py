@@ -60,7 +60,7 @@ def _leader_is_impatient(cluster: Cluster) -> None:
 
 
 def _one_node_applies_something_else(cluster: Cluster) -> None:
-    """Make one replica apply commands in which a byte of the path is changed."""
+    """Make one replica apply commands in which a byte of the written value is changed."""
 
     def falsified(slices: list[LogSlice]) -> list[LogSlice]:
         return [

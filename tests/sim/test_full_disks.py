@@ -15,7 +15,7 @@ from tests.sim.plan import Plan
 from tests.sim.tuned import in_force
 
 NOTICED_US: Final = 3 * US_PER_S
-"""Long enough for a node to check its disk (every 256 ticks) and report it in its heartbeats."""
+"""The time allowed for a node to check its disk and report the result in its heartbeats."""
 
 
 def _writes_of_a_second(cluster: Cluster) -> int:

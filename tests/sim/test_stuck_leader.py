@@ -1,4 +1,4 @@
-"""A leader with a hung disk is replaced in time, but a full one only by a server that has space.
+"""A leader whose disk hangs is replaced in time. A leader stays if no member has free space.
 
 These tests run in virtual time, so a busy machine cannot affect their deadlines.
 ``tests/disk_errors`` hangs the disks of real processes without asserting times.

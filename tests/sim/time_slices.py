@@ -45,7 +45,7 @@ class SlicedLoop:
         return self._elapsed_ms
 
     def call_soon(self, call: Callable[[], None]) -> None:
-        """Run after the slice's delay. Calls keep their order, as its end never moves back."""
+        """Run at ``_busy_until_us``. Calls keep their order, because that time never decreases."""
         kernel = self._process.kernel
         kernel.schedule(max(0, self._busy_until_us - kernel.now_us), call, self._process)
 

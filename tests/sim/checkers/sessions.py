@@ -25,7 +25,7 @@ from tests.sim.replay import Replay, owner_of, replay_of
 
 SESSION_ENDS: Final = (CLOSE_SESSION, EXPIRE_SESSION)
 DRIFT_ALLOWANCE_PPM: Final = 2_000
-"""The clock drift, in parts per million, up to which the timing guarantees must hold."""
+"""The clock drift, in parts per million, that the checks of timeouts allow for."""
 LATE_US: Final = 6_000_000
 """How long after its timeout a session may still be open in a healed cluster. This covers the grace
 period of 2 s and an election, which restarts all timeouts."""

@@ -15,7 +15,7 @@ from tests.sim.strike import Cut, Strike, both_ways
 FLAP_US_MAX: Final = 300_000
 BURST_THINK_MS: Final = 100
 BURST_US: Final = 600_000
-"""The length of a burst of writes. An isolated leader steps down a little earlier."""
+"""The length of a burst of writes. An isolated leader steps down after 400 to 800 ms."""
 GATHERED_US: Final = US_PER_S
 """The time for a client to reach another server after it has given up on one."""
 SUCCEEDED_US: Final = 3 * US_PER_S // 2
