@@ -71,7 +71,7 @@ def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
 
 def _is_oversized(ctx: ApplyContext) -> bool:
     """Whether history must be trimmed before the next regular session checkpoint. The entries
-    between two checkpoints can add a gigabyte."""
+    between two checkpoints can add gigabytes."""
     if ctx.history_size <= ctx.limits.history_bytes * 9 // 8:
         return False
     record = ctx.others("facts").load(FEATURE_LEVEL)
