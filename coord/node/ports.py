@@ -20,7 +20,7 @@ class Clock(Protocol):
         ...
 
     def wall_ms(self) -> int:
-        """Unix milliseconds, for display only."""
+        """Unix milliseconds, for timestamps and token expiry. This clock can jump."""
         ...
 
 

@@ -4,7 +4,7 @@ Raft runs in every iteration of the loop and is not scheduled here. Requests are
 for one time slice per iteration. All other work is a job: a generator that yields wherever it can
 be interrupted. Each iteration gives one time slice to the jobs of each priority.
 
-Only this module measures how long work takes. The simulator passes a stopwatch that advances at
+Only this module decides when a time slice ends. The simulator passes a stopwatch that advances at
 random, so a slice can end at any step.
 """
 
@@ -36,7 +36,8 @@ class Priority(IntEnum):
     """The queues of jobs, in the order in which they get their slices."""
 
     CONTROL = 0
-    """Heartbeat replies and TLS handshakes, which keep clients connected."""
+    """Heartbeat replies, TLS handshakes and other work that keeps clients connected. The exclusive
+    job of ``run_alone`` runs here too."""
     FOREGROUND = 1
     """Requests that arrived after the slice for arriving requests had ended. Each job gets one step
     and then moves to BACKGROUND, so that short requests do not wait for long ones."""

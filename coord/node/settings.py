@@ -63,8 +63,8 @@ class NodeSettings:
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
     watch_bytes_max: int = WATCH_BYTES_MAX
     network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
-    """Returns the status fields that ``coord.app`` supplies: ``tls``, ``link_faults`` and the data
-    ``directory``."""
+    """Returns the status fields that ``coord.app`` supplies: ``tls``, ``link_faults``,
+    ``instance`` and the data ``directory``."""
 
     @property
     def grace_ms(self) -> int:

@@ -292,7 +292,8 @@ class Driver:
         released = [waiting.popleft()]
         while waiting and not waiting[0].needs_sync:
             released.append(waiting.popleft())
-        # Raft goes first, because the outbox ranks acknowledgements by the new commit index.
+        # Raft is told first, because that can advance the commit index, which decides whether the
+        # outbox defers an acknowledgement.
         self.raft.persisted(released[-1].seq)
         for ready in released:
             if ready.messages_after:

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 RESEND_MS: Final = 50
 PROGRESS_CHECK_MS: Final = 500
 LOST_BYTES: Final = 512 * 1024
-"""The wait before a resend grows by PROGRESS_CHECK_MS for each this many unapplied bytes. On a slow
-link the commands may still be in transit, and a second copy would only add to the delay."""
+"""The wait before a resend grows by PROGRESS_CHECK_MS per LOST_BYTES of unapplied commands. On a
+slow link they may still be in transit, and a second copy would only add to the delay."""
 BACKLOG_BYTES: Final = 8 * 1024 * 1024
 """Half of what a peer link queues before it drops messages."""
 FORWARD_BYTES_MAX: Final = 256 * 1024

@@ -108,7 +108,7 @@ class Housekeeping:
         self._write(LogWrite(compact_before=first))
 
     def settle(self) -> bool:
-        """Clear the log's ``guest`` flag once a committed membership lists this server.
+        """Clear the log's ``is_unlisted`` flag once a committed membership lists this server.
 
         Returns True only from the call that starts the write.
         """

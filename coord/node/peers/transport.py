@@ -539,7 +539,8 @@ class PeerTransport:
                 dialler.last_error = f"connected, but received no peer handshake ({reason})"
             return
         self._forget(link, link.hello.node_id, reason)
-        # Also if the link's own process has replaced it: the timer would abort a healthy link.
+        # Cancel the probe even if the same process has replaced this link. Otherwise the timer
+        # would abort the healthy outgoing link to that process.
         if link in self._probed:
             second, hello, deadline = self._probed.pop(link)
             deadline.cancel()

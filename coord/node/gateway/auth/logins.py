@@ -54,8 +54,8 @@ class Logins:
         self._replies = context.replies
         self._propose = context.forwarder.forward
         self._accounts: Accounts | None = verifier.accounts()
-        """The accounts by which all connections are authorized, or None if their versions
-        differ."""
+        """The accounts that ``take_affected`` compares with. None if a login has used newer ones
+        meanwhile, so that every connection must be checked again."""
         self._identified: dict[Connection, tuple[str, ...]] = {}
         """The connections that have identities, each with the account records that it depends
         on."""
@@ -178,8 +178,8 @@ class Logins:
     def _authorize(self, conn: Connection) -> None:
         proven, accounts = conn.identities or (), self.verifier.accounts()
         needs_login = self.is_required and is_anonymous(proven)
-        # ``who`` ignores the Kerberos opt-in, and a waiting request can run before the connection
-        # is closed.
+        # ``Accounts.who`` still returns the grants of a user who may no longer use Kerberos. They
+        # are withheld here, because a queued request can run before the connection is closed.
         is_shut_out = method_of(proven) == kerberos.SCHEME and not accounts.is_current(proven, 0)
         who = (authorization.NO_GRANTS,) if needs_login or is_shut_out else accounts.who(proven)
         conn.set_grants(who, is_confined=authorization.is_confined(who), needs_login=needs_login)
@@ -226,8 +226,12 @@ class Logins:
             self._replies.end_many(overdue, "idle", authorization.LOGIN_REQUIRED)
 
     def lost(self, conn: Connection) -> None:
-        """End the session of a ZooKeeper client that opened it anonymously or missed the login
-        deadline. Otherwise a revoked client could keep its locks by reconnecting."""
+        """Forget a closed connection.
+
+        If a login is required and a ZooKeeper client has not logged in, its session is ended,
+        provided that this connection opened it or missed the login deadline. Otherwise a revoked
+        client could keep its locks by reconnecting.
+        """
         self._identified.pop(conn, None)
         self._failed_sasl.discard(conn)
         self._expiries.pop(conn, None)

@@ -26,7 +26,7 @@ class Phase(IntEnum):
     """The handshake is in progress. Leads to ATTACHED, READ_ONLY or back to NEW."""
     ATTACHED = 2
     CLOSED = 3
-    """Nothing more is sent."""
+    """Nothing more is sent, except a closing notice or the output owed in ``EventQueues``."""
     READ_ONLY = 4
     """The server has no quorum and serves only reads; the session is not attached."""
 
@@ -167,8 +167,8 @@ class Connection:
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
         """By seq, the commands that are sent, and resent, ahead of a write in flight."""
         self.owed: deque[tuple[int, int]] = _NOTHING
-        """(seq, bytes) of large results that every server keeps until the client acknowledges
-        them."""
+        """(seq, bytes) of transaction results, which every server keeps until the client
+        acknowledges them."""
         self.owed_bytes = 0
         self.waiting: deque[Waiting] = _NOTHING
         """The queued requests, oldest first."""
@@ -244,7 +244,7 @@ class Connection:
         self.outbox.clear()
 
     def pause(self, reason: Pause) -> None:
-        """Queue further requests until ``Replies.resume`` is called with the same reason."""
+        """Queue further requests until ``Replies.resume`` or ``unpause`` clears the reason."""
         self.pause_reasons |= int(reason)
 
     def unpause(self, reason: Pause) -> None:

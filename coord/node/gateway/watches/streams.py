@@ -146,7 +146,7 @@ class Streams:
         return self._registry.count_of(conn) > 0 or bool(conn.pause_reasons & int(Pause.REPLAY))
 
     def drop(self, conn: Connection) -> None:
-        """Remove the watches of a closed connection. Until then, their events are discarded."""
+        """Remove the watches of a closed connection in steps, so some may still match meanwhile."""
         if self._registry.count_of(conn):
             self._scheduler.run(self._drop(conn), named("drop watches"))
 

@@ -53,8 +53,8 @@ class Window:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
-        """Whether this server had space at the last tick. The reserve far exceeds one tick's
-        writes."""
+        """The result of ``SpaceTracker.accepts_writes`` at the last tick. That is recent enough,
+        because the disk reserve far exceeds one tick's writes."""
         self._spaces = spaces
         self._used = 0
         self._queue: dict[Connection, None] = {}

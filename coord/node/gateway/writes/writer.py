@@ -55,7 +55,7 @@ class Writer:
         self._window = window
         self._encoder = WriteEncoder(context)
         self._acl_revision = 0
-        """The newest revision that changed an ACL."""
+        """The last revision of the newest batch that changed an ACL."""
 
     # --- proposing ------------------------------------------------------------------------------
 
