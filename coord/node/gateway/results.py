@@ -90,7 +90,7 @@ class Results:
         the caller must close, after it has queued their replies."""
         affected = self._logins.take_affected()
         # The batch's events and results would overtake older frames that are still in an outbox.
-        self._replies.flush()
+        self._replies.flush(batch.first - 1)
         if len(affected) > REVIEWED_AT_ONCE:
             self._delivery.publish(batch, self._end_revoked(affected))
             return []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from coord.model import requests as rq
 from tests.node.single import Single, create
 
 
@@ -31,19 +32,48 @@ def test_explicit_flushes_share_one_callback():
     assert len(single.hands.soon) == 1
 
 
+def _with_queued_event(single):
+    """A client whose socket is full, and for which an event is waiting."""
+    watcher = single.client()
+    watcher.call(rq.Watch("/", 2, False, None))
+    single.node.gateway.congested(watcher.conn)
+    single.client().call(create("/first"))
+    return watcher
+
+
+def _apply_before_the_flush(single, writer, recipient):
+    """Apply a write while reply 100 awaits its scheduled flush. Returns the write's xid."""
+    single.hands.disk_works = False
+    (xid,) = writer.send(create("/second"))
+    single.run()
+    write, done = single.hands.writes.popleft()
+    single.store.log.write([write])
+    done(None)
+    single.node.gateway.replies.reply(recipient.conn, 100)
+    single.run()
+    return xid
+
+
 def test_a_result_does_not_overtake_a_reply_that_awaits_the_scheduled_flush():
     """Results are sorted ahead of other replies while any connection has queued events."""
     single = Single()
-    peer, gateway = single.client(), single.node.gateway
-    on_applied = gateway.results.on_applied
+    peer = single.client()
+    _with_queued_event(single)
 
-    def reply_and_apply(batch):
-        gateway.replies.reply(peer.conn, 100)
-        gateway._queues.is_active = True
-        on_applied(batch)
-
-    gateway.results.on_applied = reply_and_apply
-    (xid,) = peer.send(create("/a"))
-    single.run()
+    xid = _apply_before_the_flush(single, peer, peer)
 
     assert [it.xid for it in peer.link.received[-2:]] == [100, xid]
+
+
+def test_a_later_event_does_not_overtake_a_reply_that_awaits_the_scheduled_flush():
+    """A ZooKeeper client ignores the event of a watch whose read is not answered yet."""
+    single = Single()
+    watcher = _with_queued_event(single)
+
+    _apply_before_the_flush(single, single.client(), watcher)
+    single.node.gateway.drained(watcher.conn)
+    single.run()
+
+    first, reply, second = watcher.link.received[-3:]
+    assert reply == watcher.reply(100)
+    assert first.revision <= reply.revision < second.revision

@@ -227,10 +227,11 @@ class EventQueues:
             return None
         return self._matching[0] - 1
 
-    def divert(self, conn: Connection) -> bool:
+    def divert(self, conn: Connection, newest: int | None) -> bool:
         """Queue flushed output behind the connection's events, and send as long as there is time.
 
-        Returns False if the connection has no events that its output must wait for.
+        Returns False if the connection has no events that its output must wait for. ``newest`` is
+        the argument of ``Replies.flush``.
         """
         queue = self._queues.get(conn)
         revision = None if conn.phase is Phase.CLOSED else self.revision_of(conn)
@@ -239,7 +240,9 @@ class EventQueues:
         if queue is None:
             queue = self._open(conn, revision)
             self._update()
-        if replies := conn.outbox.take_with_revisions(self._tree.reader.revision):
+        if newest is None:
+            newest = self._tree.reader.revision
+        if replies := conn.outbox.take_with_revisions(newest):
             if queue.replies is None:
                 queue.replies = deque()
             queue.replies.extend(replies)

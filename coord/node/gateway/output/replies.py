@@ -136,14 +136,18 @@ class Replies:
         else:
             self._queues.write(conn, [conn.codec.reply(xid, revision, ())])
 
-    def flush(self) -> None:
-        """Write all queued frames to their sockets."""
+    def flush(self, revision: int | None = None) -> None:
+        """Write all queued frames to their sockets.
+
+        ``revision`` is the newest that the queued replies can reflect, by default the current one.
+        They do not wait for the events of later revisions.
+        """
         if not self._dirty:
             return
         dirty, self._dirty = self._dirty, {}
         queues = self._queues
         for conn in dirty:
-            if queues.is_active and queues.divert(conn):
+            if queues.is_active and queues.divert(conn, revision):
                 continue
             frames = conn.outbox.take()
             if frames and conn.phase is not Phase.CLOSED:
