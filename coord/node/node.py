@@ -30,9 +30,9 @@ from coord.node.gateway.auth.hashing import HashQueue
 from coord.node.gateway.base.sampler import ADJUST_MS
 from coord.node.gateway.context import Context
 from coord.node.gateway.gateway import Gateway
+from coord.node.no_host import NO_HOST
 from coord.node.peer_router import PeerRouter
 from coord.node.periodic import UPKEEP_MS, PeriodicTasks
-from coord.node.ports import NO_HOST
 from coord.node.scheduler import Scheduler
 from coord.node.ticker import Ticker
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -74,28 +74,6 @@ class Host(Protocol):
     def refused_connections(self) -> int:
         """The number of clients that a connection limit has turned away since the start."""
         ...
-
-
-class NoHost:
-    """The ``Host`` of simulated and in-memory servers, which have no process of their own."""
-
-    def after_timer(self) -> None:
-        pass
-
-    def on_new_leader(self) -> None:
-        pass
-
-    def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
-        pass
-
-    def process_info(self) -> dict[str, Any]:
-        return {}
-
-    def refused_connections(self) -> int:
-        return 0
-
-
-NO_HOST: Final = NoHost()
 
 
 class PeerHandler(Protocol):

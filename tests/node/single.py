@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from coord.model import requests as rq
 from coord.model.acl import OPEN
+from coord.node.no_host import NO_HOST
 from coord.node.node import Node
-from coord.node.ports import NO_HOST
 from coord.node.settings import NodeSettings
 from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.native.server import NativeCodec

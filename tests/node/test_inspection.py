@@ -10,8 +10,8 @@ from coord.model.errors import BadArgumentsError, ConnectionLostError, NoAuthErr
 from coord.model.features import FEATURE_LEVEL
 from coord.node.admin.peer_calls import CALL_MS_MAX
 from coord.node.gateway.base import sampler
+from coord.node.no_host import NoHost
 from coord.node.peers.messages import AdminAnswer
-from coord.node.ports import NoHost
 from tests.node.accounts import change, logged_in
 from tests.node.single import Peer, Single, create, get, put
 from tests.node.trio import Trio

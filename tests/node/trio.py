@@ -6,9 +6,9 @@ import random
 from functools import partial
 
 from coord.model.features import FEATURE_LEVEL
+from coord.node.no_host import NoHost
 from coord.node.node import Node
 from coord.node.peers.hello import PROCESS_BYTES, Hello
-from coord.node.ports import NoHost
 from coord.node.settings import NodeSettings
 from coord.raft import Member, Membership, NodeId, RaftConfig
 from coord.store.memory_store import SimDisk, open_memory_store
