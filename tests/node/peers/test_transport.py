@@ -623,6 +623,7 @@ async def test_a_second_live_process_with_one_identity_is_refused_and_alarmed(
     await copy.close()
 
 
+@pytest.mark.uncompiled
 async def test_a_process_that_reconnects_during_its_probe_is_probed_again(start, monkeypatch):
     """The first probe ends with its link, and the copy is refused when the second is answered."""
     monkeypatch.setattr(module, "PROBE_TIMEOUT_S", 60)
