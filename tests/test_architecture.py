@@ -127,6 +127,26 @@ def test_no_import_cycles():
     assert set(graphlib.TopologicalSorter(imports).static_order()) == graph.modules
 
 
+def _imported_names(node):
+    """The dotted names that a statement imports."""
+    if isinstance(node, ast.ImportFrom):
+        return [f"{node.module}.{alias.name}" for alias in node.names]
+    return [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
+
+
+def test_no_test_module_is_imported():
+    """A file of tests can be changed or deleted without breaking another file."""
+    offenders = [
+        f"{_where(path, node)}: {name}"
+        for path in _sources(*FOLDERS)
+        for node in _nodes(path)
+        for name in _imported_names(node)
+        if name.startswith("tests.") and ".test_" in name
+    ]
+
+    _none(offenders, "move the shared code to a module whose name does not start with test_")
+
+
 def _modules_after(statement: str) -> set[str]:
     program = (
         f"import asyncio, sys; old = set(sys.modules); {statement}; print(*set(sys.modules) - old)"

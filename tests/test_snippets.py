@@ -18,14 +18,13 @@ import click
 import pytest
 
 from coord.cli.agent import config as agent_config
-from coord.cli.root import root
 from coord.config import load
 from coord.server.http.api.routes import ENDPOINTS
+from tests.snippets import FENCE, blocks, understand
 
 ROOT: Final = Path(__file__).parents[1]
 PAGES: Final = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *ROOT.glob("docs/**/*.md")])
 NAMES: Final = [str(page.relative_to(ROOT)) for page in PAGES]
-_FENCE: Final = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _INDENTED: Final = re.compile(r"^    (.+)$", re.MULTILINE)
 _SPAN: Final = re.compile(r"`([^`\n]+)`")
 _COORD: Final = re.compile(r"^(?:\$ )?(?:\.venv/bin/|docker compose exec node1 )?coord (?=[a-z])")
@@ -33,24 +32,17 @@ _PRINTED: Final = "digest:alice:lY9baEGwXmwZENqmbVGJ3Vd1oH0="
 _ENDS: Final = frozenset({"|", "&", "&&", "||", ";", ">", "<", ">>", ")"})
 
 
-def blocks(page: Path, language: str) -> Iterator[str]:
-    """Fenced blocks of a language."""
-    for found, text in _FENCE.findall(page.read_text(encoding="utf-8")):
-        if found == language:
-            yield text
-
-
 def lines(page: Path) -> Iterator[str]:
     """What stands in blocks that are no Python, whole commands where they are continued."""
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
-    shown = [block for language, block in _FENCE.findall(text) if language != "python"]
-    for block in (*shown, "\n".join(_INDENTED.findall(_FENCE.sub("", text)))):
+    shown = [block for language, block in FENCE.findall(text) if language != "python"]
+    for block in (*shown, "\n".join(_INDENTED.findall(FENCE.sub("", text)))):
         yield from (line.strip() for line in block.splitlines())
 
 
 def commands(page: Path) -> Iterator[list[str]]:
     """The arguments of each ``coord`` that is shown as it would be typed."""
-    spans = _SPAN.findall(_FENCE.sub("", page.read_text(encoding="utf-8")))
+    spans = _SPAN.findall(FENCE.sub("", page.read_text(encoding="utf-8")))
     whole = [span for span in spans if re.match(r"(\.venv/bin|docker compose exec node1 )", span)]
     for line in (*lines(page), *whole):
         if _COORD.match(line):
@@ -65,18 +57,6 @@ def words(line: str) -> list[str]:
     told = list(found)
     end = next((at for at, word in enumerate(told) if word in _ENDS), len(told))
     return told[:end]
-
-
-def understand(arguments: list[str]) -> None:
-    """Raises click.UsageError for a command or an option that does not exist."""
-    context = root.make_context("coord", arguments)
-    while isinstance(context.command, click.Group):
-        rest = [*context._protected_args, *context.args]
-        if not rest:
-            return
-        name, command, rest = context.command.resolve_command(context, rest)
-        assert command is not None
-        context = command.make_context(name, rest, parent=context)
 
 
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)

@@ -12,6 +12,8 @@ from coord.cli.common import exits
 from coord.cli.common import signals as waiting
 from coord.cli.locks.job import Command, SignalState
 
+RUNNER = [sys.executable, __file__]
+
 
 async def main():
     """LEASE and GRACE in the environment give the times in seconds."""

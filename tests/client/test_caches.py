@@ -19,7 +19,7 @@ from coord.testing import Cluster
 from coord_client import Acl, ChildrenCache, CreateMode, NodeCache, TreeCache, connect, errors, sync
 from coord_client.caches.contents import Contents
 from tests.integration import processes
-from tests.integration.test_restore import _restore
+from tests.integration.operations import restore_backup
 from tests.polling import until
 
 PATIENCE_S = 40
@@ -194,7 +194,7 @@ async def test_restored_cluster_takes_back_lost_writes(tmp_path):
             cache.on_change(lambda update: seen.append([(c.kind.name, c.path) for c in update[1]]))
             cluster[1].kill()
             cluster[1].wipe()
-            revision = _restore(backup, cluster[1].directory)
+            revision = restore_backup(backup, cluster[1].directory)
             cluster.start()
             assert await cache.wait_for() > revision
             assert seen == [[("CREATED", "/t/kept"), ("DELETED", "/t/lost")]]

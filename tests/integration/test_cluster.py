@@ -9,41 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from coord.model.errors import MembershipError
-from coord_client import Client, connect
+from coord_client import Client
 from tests.integration.conftest import MakeCluster
+from tests.integration.operations import PATIENCE_S, changed, same_state, to, voters_are
 from tests.integration.processes import Cluster, ServedNode
 
-PATIENCE_S = 20.0
 FREEZE_S = 1.0
 """Longer than any election timeout."""
-
-
-def to(cluster: Cluster, *nodes: int) -> Client:
-    """A client of some of the nodes (all unless told)."""
-    chosen = [cluster[n] for n in nodes] if nodes else cluster.nodes.values()
-    return connect(",".join(node.client for node in chosen), request_timeout_s=PATIENCE_S)
-
-
-async def digests(cluster: Cluster) -> set[tuple[int, str]]:
-    """(revision, digest) of every node."""
-    found = set()
-    for node in cluster.nodes.values():
-        async with connect(node.client, session=False) as client:
-            digest = await client.admin.digest()
-            found.add((digest.revision, digest.digest))
-    return found
-
-
-async def same_state(cluster: Cluster) -> None:
-    """Wait until all nodes stand at one revision; then they must hold the same."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    while True:
-        found = await digests(cluster)
-        if len({revision for revision, _ in found}) == 1:
-            assert len(found) == 1, f"nodes differ at one revision: {found}"
-            return
-        assert time.monotonic() < deadline_s, f"nodes do not come to one revision: {found}"
 
 
 async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: MakeCluster) -> None:
@@ -199,34 +171,6 @@ async def addresses_are(client: Client, cluster: Cluster) -> None:
         if {(m["id"], m["peer"], m["client"]) for m in members} == wanted:
             return
         assert time.monotonic() < deadline_s, f"the members stay {members}"
-        await client.sync("/")
-
-
-async def changed(client: Client, action: str, node: int) -> None:
-    """Change the membership; the leader refuses until it has heard of the node, or as long as
-    the node lags."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    refusal = ""
-    while time.monotonic() < deadline_s:
-        try:
-            await client.admin.change_member(action, node)
-        except MembershipError as error:
-            refusal = str(error)
-            await client.sync("/")
-        else:
-            return
-    pytest.fail(f"cannot {action} node {node}: {refusal}")
-
-
-async def voters_are(client: Client, wanted: set[int]) -> None:
-    """Wait until the membership is simple and has exactly these voters, none of them waiting."""
-    deadline_s = time.monotonic() + PATIENCE_S
-    while True:
-        members = await client.admin.members()
-        voters = {member["id"] for member in members.members if member["role"] == "voter"}
-        if voters == wanted and not members.is_joint and not members.waiting:
-            return
-        assert time.monotonic() < deadline_s, f"the membership stays {members}"
         await client.sync("/")
 
 

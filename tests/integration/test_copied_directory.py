@@ -11,8 +11,8 @@ import pytest
 
 from coord.store.datadir import origin
 from tests.integration.conftest import MakeCluster
+from tests.integration.operations import to
 from tests.integration.processes import Cluster
-from tests.integration.test_cluster import to
 
 DATA = 65
 

@@ -14,8 +14,8 @@ from kazoo.client import KazooClient
 
 from coord.cli.root import root
 from coord_client import connect
+from tests.integration.operations import changed, to, voters_are
 from tests.integration.processes import READY_WITHIN_S, ServedNode
-from tests.integration.test_cluster import changed, to, voters_are
 from tests.polling import until
 
 pytestmark = pytest.mark.long

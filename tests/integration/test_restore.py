@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import subprocess
-import sys
 import urllib.request
 from pathlib import Path
 
 from coord.model.znode import CreateMode
 from coord_client import Client
 from tests.integration.conftest import MakeCluster
+from tests.integration.operations import changed, restore_backup, same_state, to, voters_are
 from tests.integration.processes import HOST, Cluster, free_port
-from tests.integration.test_cluster import changed, same_state, to, voters_are
 
 NODES = 30
 
@@ -31,16 +28,6 @@ async def _holds_the_same(client: Client) -> None:
     for number in range(NODES):
         assert (await client.get(f"/kept/{number}")).data == b"%d" % number * 100
     assert await client.exists("/mine") is None
-
-
-def _restore(source: Path, directory: Path) -> int:
-    """By the command; the revision after which the new cluster goes on."""
-    command = ["restore", str(source), "--dir", str(directory), "--session-wait", "0", "--json"]
-    done = subprocess.run(
-        [sys.executable, "-m", "coord", *command], check=True, capture_output=True, text=True
-    )
-    revision: int = json.loads(done.stdout)["revision"]
-    return revision
 
 
 async def _grow_again(cluster: Cluster, revision: int) -> None:
@@ -80,7 +67,7 @@ async def test_a_cluster_comes_back_from_a_backup(
     for node in cluster.nodes.values():
         node.kill()
         node.wipe()
-    await _grow_again(cluster, _restore(backup, cluster[1].directory))
+    await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
 
 
 async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster) -> None:
@@ -94,4 +81,4 @@ async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster
     cluster[2].wipe()
     cluster[3].wipe()
     left = cluster[1].directory.rename(cluster[1].directory.with_name("left"))
-    await _grow_again(cluster, _restore(left, cluster[1].directory))
+    await _grow_again(cluster, restore_backup(left, cluster[1].directory))

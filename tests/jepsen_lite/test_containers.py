@@ -15,7 +15,7 @@ from jepsen_lite.clusters.compose import ComposeCluster
 from jepsen_lite.clusters.containers import Container, Engine
 from jepsen_lite.faults.catalogue import make
 from jepsen_lite.faults.fault import NoEffectError
-from tests.jepsen_lite.test_faults import FakeCluster, FakeNode
+from tests.jepsen_lite.fake_cluster import FakeCluster, FakeNode
 
 ENGINE = """#!%s -IS
 import json, os, pathlib, sys

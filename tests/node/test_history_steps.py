@@ -23,8 +23,8 @@ from coord.store.query import history, last_acls
 from coord.store.query.reader import TreeReader
 from tests.node.single import Single, create, put
 from tests.node.stepping import changes
-from tests.store.query import test_large_deletes
-from tests.store.query.test_large_deletes import (
+from tests.store.query import large_deletes
+from tests.store.query.large_deletes import (
     PATHS,
     acl_of,
     delete_all,
@@ -33,7 +33,7 @@ from tests.store.query.test_large_deletes import (
 )
 
 pytestmark = pytest.mark.uncompiled
-log = test_large_deletes.log
+log = large_deletes.log
 SEARCHED_BYTES, DECODED_BYTES = history.SEARCHED_BYTES, history.DECODED_BYTES
 ANYONE = SimpleNamespace(identities_here=())
 

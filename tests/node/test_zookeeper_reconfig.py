@@ -13,7 +13,7 @@ from coord.node.admin.reconfig import is_in_force, wanted
 from coord.node.core.replacement import Addresses
 from coord.node.gateway.auth.identity import digest_of
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
-from tests.node.core.test_replacement import MEMBERS, hello, make_manager, propose
+from tests.node.core.fake_leader import MEMBERS, hello, make_manager, propose
 from tests.node.single import Single
 from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
 from tests.protocol.jute import i64, text

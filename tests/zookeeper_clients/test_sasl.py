@@ -15,9 +15,9 @@ from coord_client import connect
 from tests.integration.processes import ServedNode, initial_members
 from tests.protocol import jute
 from tests.zookeeper_clients.ensembles import digest_id
+from tests.zookeeper_clients.java_shell import Shell
 from tests.zookeeper_clients.lab import PATIENCE_S, wait_until
 from tests.zookeeper_clients.relay import Relay
-from tests.zookeeper_clients.test_java_shell import Shell
 
 PASSWORD = "sécret"
 """The Java client hashes this as ISO 8859-1, and kazoo as UTF-8."""

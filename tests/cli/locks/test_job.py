@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 from coord.cli.common import exits
+from tests.cli.job_runner import RUNNER
 from tests.cli.processes import is_running, pidfd_open, pidfd_send_signal
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs subreapers and /proc")
 
-RUNNER = [sys.executable, str(Path(__file__).parents[1] / "job_runner.py")]
 
 DETACHING = """
 trap '' TERM HUP

@@ -12,7 +12,7 @@ import termios
 
 import pytest
 
-from tests.cli.locks.test_job import RUNNER
+from tests.cli.job_runner import RUNNER
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs setsid(1)")
 

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from coord.cli.root import root
-from tests.cli.server.test_verify import RELEASE, unpacked
+from tests.cli.server.recorded import RELEASE, unpacked
 
 
 def run(*arguments):

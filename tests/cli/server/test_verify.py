@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import json
 import lzma
-import tarfile
 import tempfile
 
 import pytest
@@ -15,23 +14,13 @@ from coord.cli.root import root
 from coord.model.errors import DirectoryInUseError
 from coord.store.datadir.lock import DirectoryLock, reading
 from coord.store.log.commit_floor import FLOOR_FILE
-from tests.compat.releases import PINNED
+from tests.cli.server.recorded import RELEASE, unpacked
 from tests.migrate.files import node, snapshot
-
-RELEASE = PINNED / "0.1.0"
 
 
 def verify(*arguments):
     """Run the command."""
     return CliRunner().invoke(root, ["verify", *map(str, arguments)])
-
-
-def unpacked(name, directory):
-    """Unpack a recorded data directory."""
-    with tarfile.open(RELEASE / f"{name}.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4.
-        archive.extractall(directory)  # noqa: S202
-    return directory
 
 
 def state_of(directory):

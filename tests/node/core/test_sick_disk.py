@@ -3,27 +3,17 @@ where nothing else is left."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from coord.model.errors import CorruptionError, StorageError
-from coord.node.core.applier import APPLY_FAILURES_TO_END, APPLY_FAILURES_TO_LEAVE, APPLY_RETRY_MS
+from coord.node.core.applier import APPLY_FAILURES_TO_END, APPLY_RETRY_MS
+from tests.node.core.failing_apply import LEAVE_MS, fails_with
 from tests.node.single import Peer, Single, create, put
 
 GIVE_UP_MS = APPLY_FAILURES_TO_END * APPLY_RETRY_MS
-LEAVE_MS = APPLY_FAILURES_TO_LEAVE * APPLY_RETRY_MS
-
-
-def fails_with(error: Exception) -> Callable[[Any], Generator[None, None, Any]]:
-    """An apply that never succeeds."""
-
-    def apply_steps(*_arguments: Any) -> Generator[None, None, Any]:
-        yield
-        raise error
-
-    return apply_steps
 
 
 def closed_after(single: Single, client: Peer, duration_ms: int) -> bool:

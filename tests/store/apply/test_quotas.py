@@ -26,28 +26,12 @@ from coord.store.apply.applied import AppliedBatch
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.znode_record import path_of
+from tests.store.apply.quotas import limit, stats
 from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
 
 UNLIMITED = b"count=-1,bytes=-1"
-
-
-def limit(log: Log, path: str, limits: bytes, stats: bytes = b"count=0,bytes=0") -> None:
-    """What zkCli's setquota does."""
-    quota_path = QUOTA
-    for name in path.split("/")[1:]:
-        quota_path += f"/{name}"
-        assert log.create(quota_path).code in (0, NodeExistsError.code)
-    assert log.create(f"{quota_path}/zookeeper_limits", limits).code == 0
-    assert log.create(f"{quota_path}/zookeeper_stats", stats).code == 0
-
-
-def stats(log: Log, path: str) -> bytes:
-    """What the stats node says."""
-    found = log.reader.get(f"{QUOTA}{path}/zookeeper_stats")
-    assert found is not None
-    return found[0]
 
 
 def stats_path(path: str) -> str:

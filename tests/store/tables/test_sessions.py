@@ -23,17 +23,10 @@ from coord.raft.types import EntryKind
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.sessions import ATTACHES_KEPT, SessionRow
+from tests.store.tables.numbered_writes import numbered
 from tests.store.tree_fixtures import Log, check_structure, contents, log, slices_of
 
 __all__ = ["log"]
-
-
-def numbered(
-    session: int, seq: int, path: str = "/a", generation: int = 1, acked: int = 0
-) -> bytes:
-    """Write ``seq`` of a session: set the data to the number."""
-    request = requests.Set(path, b"%d" % seq, -1)
-    return commands.encode_write(request, session, generation, seq, acked, None)
 
 
 def row_of(log: Log, session: int) -> SessionRow:

@@ -13,7 +13,7 @@ from coord.node.access import NodeAccess
 from coord.node.core.applier import APPLY_RETRY_MS
 from coord.raft.types import NO_NODE, MemberRole, Membership, Term
 from coord.server.http.monitoring.health import readiness
-from tests.node.core.test_sick_disk import LEAVE_MS, fails_with
+from tests.node.core.failing_apply import LEAVE_MS, fails_with
 from tests.node.single import Single, create
 
 

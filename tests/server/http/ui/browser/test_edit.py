@@ -9,21 +9,10 @@ import pytest
 
 from coord.model.errors import NoAuthError
 from coord_client.sync import SyncClient
+from tests.server.http.ui.browser.signing_in import sign_in
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Page
-
     from tests.server.http.ui.browser.conftest import OpenTab, Tab
-
-
-def sign_in(page: Page) -> None:
-    """As ann."""
-    page.get_by_role("button", name="Sign in", exact=True).click()
-    page.get_by_label("User").fill("ann")
-    page.get_by_label("Password").fill("secret")
-    page.keyboard.press("Enter")
-    page.get_by_role("button", name=re.compile("ann")).wait_for()
-    page.get_by_role("dialog").wait_for(state="detached")
 
 
 def test_nothing_can_be_changed_without_signing_in(tab: Tab, client: SyncClient) -> None:

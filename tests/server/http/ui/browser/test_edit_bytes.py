@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.server.http.ui.browser.test_edit import sign_in
+from tests.server.http.ui.browser.signing_in import sign_in
 
 MIXED = b"a\r\nb\nc\rd\r\n"
 UNUSUAL = "\ufeff e\u0301\u00a0\u0085\u2028\ufffd\U0001f600\x0c\x1b\t  \n\n".encode()
