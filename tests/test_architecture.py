@@ -256,16 +256,27 @@ def test_no_banned_call() -> None:
     _none(offenders, "banned calls")
 
 
+def _waits_for_nothing(call):
+    """Whether this is a timed wait for a new event, which nothing can set."""
+    return (
+        isinstance(call.func, ast.Attribute)
+        and isinstance(call.func.value, ast.Call)
+        and _dotted(call.func.value.func) in {"threading.Event", "Event"}
+        and bool(call.args or call.keywords)
+    )
+
+
 def test_tests_never_sleep() -> None:
     """A test waits for a condition or advances a clock; it never sleeps."""
     offenders = [
-        f"{_where(path, call)}: {name}"
+        _where(path, call)
         for path in _sources("tests")
+        if path != ROOT / "tests" / "polling.py"
         for call, name in _calls(path)
-        if name == "time.sleep"
+        if name == "time.sleep" or _waits_for_nothing(call)
     ]
 
-    _none(offenders, "wait for the condition itself")
+    _none(offenders, "wait for the condition itself, with tests/polling.py")
 
 
 def _is_print_allowed(path: Path) -> bool:

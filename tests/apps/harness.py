@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import subprocess
-import threading
 import time
 import urllib.request
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ from contextlib import contextmanager, suppress
 from kazoo.client import KazooClient
 
 from tests.integration.processes import Cluster, four_letter_word
+from tests.polling import wait_until
 
 HANG_AFTER_S = 300
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -27,23 +27,22 @@ def say(text):
 
 def wait_for(what, condition):
     """Poll until ``condition`` returns a true value, and return it. Servers may be starting."""
-    deadline, last = time.monotonic() + HANG_AFTER_S, None
-    while time.monotonic() < deadline:
+    last = None
+
+    def attempt():
+        nonlocal last
         try:
-            if last := condition():
-                return last
+            last = condition()
         except (OSError, subprocess.CalledProcessError) as error:
             last = error
-        threading.Event().wait(0.5)
-    raise AssertionError(f"timed out waiting for {what}; last result: {last}")
+            return None
+        return last
 
-
-def repeat_for(seconds, action):
-    """Call ``action`` about once a second, to let a real timeout pass."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
-        action()
-        threading.Event().wait(1)
+    try:
+        return wait_until(attempt, what, within_s=HANG_AFTER_S, every_s=0.5)
+    except AssertionError as error:
+        error.add_note(f"last result: {last}")
+        raise
 
 
 def http(url, body=None, method=None):

@@ -10,10 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
-from tests.apps.harness import owners, repeat_for, running, say, wait_for
+from tests.apps.harness import owners, running, say, wait_for
 from tests.apps.patroni import LOCK, RETRY_TIMEOUT_S, TTL_S, database
 from tests.differential.servers import JAR
 from tests.integration.processes import HOST, four_letter_word, free_port, is_serving
+from tests.polling import repeat_for
 
 COORD = (sys.executable, "-m", "coord")
 ZOOKEEPER = (
@@ -90,7 +91,7 @@ def _cut_over(stack, hosts, leader):
         host.stop()
     _run(*COORD, "import", "zookeeper-files", leader.data, "--config", leader.config)
     # As long as a large import takes. Unless paused, Patroni would now demote the primary.
-    threading.Event().wait(began + 2 * RETRY_TIMEOUT_S - time.monotonic())
+    wait_for("Patroni's timeout", lambda: time.monotonic() > began + 2 * RETRY_TIMEOUT_S)
     for host in sorted(hosts, key=lambda host: host is not leader):
         host.start_coord(stack)
     wait_for("coord", partial(is_serving, leader.address))

@@ -14,12 +14,12 @@ from tests.apps.harness import (
     http,
     kill_leader,
     owners,
-    repeat_for,
     running,
     say,
     wait_for,
 )
 from tests.integration.processes import HOST, free_port
+from tests.polling import repeat_for
 
 TTL_S = 30
 RETRY_TIMEOUT_S = 10

@@ -11,12 +11,12 @@ from tests.apps.harness import (
     http,
     kill_leader,
     owners,
-    repeat_for,
     running,
     say,
     wait_for,
 )
 from tests.integration.processes import HOST, free_port
+from tests.polling import repeat_for
 
 SESSION_S = 30
 _STOP_PORT_OFFSET = -1_000

@@ -31,7 +31,7 @@ from coord_client import (
     connect,
     errors,
 )
-from tests.polling import HANG_AFTER_S, until
+from tests.polling import until
 
 RECIPES = {}
 """Generators that start a recipe below ``root``, yield for the edit, and then check the recipe."""
@@ -55,13 +55,6 @@ async def running(work):
         await asyncio.wait([task])
 
 
-async def eventually(check):
-    """Wait until the coroutine function ``check`` returns a true value."""
-    async with asyncio.timeout(HANG_AFTER_S):
-        while not await check():
-            await asyncio.sleep(0.05)
-
-
 async def is_valid(client, *guards):
     """Whether the cluster agrees that these grants are current."""
     txn = client.transaction()
@@ -82,7 +75,7 @@ async def lock_story(client, new_lock, observer):
     async def is_waiting():
         return len(await observer.contenders()) == 2
 
-    await eventually(is_waiting)
+    await until(is_waiting)
     yield
     if not await is_valid(client, *(hold.guards() if hasattr(hold, "guards") else [hold.guard()])):
         await hold.wait_lost()
@@ -129,7 +122,7 @@ async def election(client, root):
     async with running(candidate.run_forever(lead)), running(observe()):
         await until(lambda: terms and seen)
         yield
-        await eventually(leads)
+        await until(leads)
         assert not any(term.is_held for term in terms[:-1])
 
 
@@ -173,7 +166,7 @@ async def partitioner(client, root):
     async with running(one.run(work)):
         await until(lambda: len(latest) == 2)
         yield
-        await eventually(owns_all)
+        await until(owns_all)
         async with running(two.run(work)):
             await until(lambda: len(one.owned) == len(two.owned) == 1)
 
@@ -200,7 +193,7 @@ async def work_queue(client, root):
             await held.ack()
         await queue.put(b"later")
         await until(lambda: b"later" in done)
-        await eventually(is_empty)
+        await until(is_empty)
 
 
 @recipe
@@ -226,9 +219,9 @@ async def double_barrier(client, root):
             return any(name.startswith("p2-") for name in await client.children(f"{root}/r"))
 
     alone = asyncio.ensure_future(first.enter())
-    await eventually(is_waiting)
+    await until(is_waiting)
     yield
-    await eventually(is_waiting)
+    await until(is_waiting)
     await asyncio.wait([alone], timeout=0.2)
     assert not alone.done()
     await asyncio.gather(alone, second.enter())
@@ -301,7 +294,7 @@ async def revert(operator, hosts):
         assert run.returncode in (0, 1), run.stderr
         return run.returncode == 0
 
-    await eventually(reverted)
+    await until(reverted)
 
 
 async def leave_strays(operator, hosts):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import http.client
 import os
@@ -19,7 +18,7 @@ import pytest
 
 from coord_client import sync, uwsgi_support
 from tests.integration.processes import free_port
-from tests.polling import until
+from tests.polling import HANG_AFTER_S, wait_until
 
 pytestmark = [
     pytest.mark.integration,
@@ -40,7 +39,7 @@ def client(coord_cluster):
 
 def eventually(condition):
     """Wait until ``condition`` is true."""
-    asyncio.run(until(condition))
+    wait_until(condition, within_s=HANG_AFTER_S)
 
 
 def version_in(log):

@@ -17,6 +17,7 @@ from tests.compat.compare import assert_compatible
 from tests.compat.releases import CURRENT, HERE, for_releases
 from tests.compat.servers import Server
 from tests.integration.processes import HOST
+from tests.polling import until
 
 pytestmark = [
     pytest.mark.integration,
@@ -90,8 +91,7 @@ async def _run_agent(source, files, client, hosts):
         events = await _read_events(process.stdout, EVENTS + Counter(rendered=len(renderers)))
         async with ServiceView(client, "web", root="/registered") as view:
             (instance,) = (await anext(s async for s in view.changes() if s.available)).available
-        while not (files / "out" / "elected").exists():
-            await asyncio.sleep(0.01)
+        await until((files / "out" / "elected").exists)
         process.terminate()
         await process.communicate()
         assert process.returncode == 0

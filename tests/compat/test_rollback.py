@@ -14,6 +14,7 @@ from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
 from tests.compat.releases import CURRENT, check_out, for_releases, releases
 from tests.compat.servers import Server
+from tests.polling import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
 LONG_NAME = "/" + "n" * 1_000
@@ -154,8 +155,7 @@ async def test_rollback_of_followers(release, released_source, tmp_path):
         reboot(second)
         second.launch(released_source, servers)
         async with asyncio.timeout(60):
-            while 65 not in (second.process.poll(), third.process.poll()):
-                await asyncio.sleep(0.05)
+            await until(lambda: 65 in (second.process.poll(), third.process.poll()))
         for server in servers:
             server.kill()
             server.launch(CURRENT, servers)

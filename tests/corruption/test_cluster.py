@@ -17,6 +17,7 @@ import pytest
 from coord.store.datadir.corruption_marker import SUSPECT_FILE
 from coord_client import connect
 from tests.integration.busy_cluster import PATIENCE_S, BusyCluster
+from tests.polling import until
 
 pytestmark = [
     pytest.mark.long,
@@ -147,10 +148,8 @@ async def test_a_damaged_snapshot_is_replaced(cluster: BusyCluster) -> None:
     (snapshot,) = (cluster.nodes[struck].directory / "snapshots").glob("*.snapshot")
     scribble(snapshot)
     async with asyncio.timeout(PATIENCE_S):
-        while snapshot.exists():
-            await asyncio.sleep(0.05)
-        while not any(snapshot.parent.glob("*.snapshot")):
-            await asyncio.sleep(0.05)
+        await until(lambda: not snapshot.exists())
+        await until(lambda: any(snapshot.parent.glob("*.snapshot")))
     assert "a snapshot is damaged and was dropped" in cluster.nodes[struck].log()
     await cluster.audit()
 

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.integration.processes import HOST, READY_WITHIN_S, free_port, initial_members
-from tests.zookeeper_clients.lab import wait_until
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.long
 

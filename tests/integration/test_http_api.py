@@ -14,6 +14,7 @@ import requests
 from coord_client import Lock, connect
 from tests.integration.conftest import MakeCluster
 from tests.integration.processes import Cluster, free_port
+from tests.polling import until
 
 SCRIPT = Path(__file__).parents[2] / "examples" / "http" / "nightly-report.sh"
 LOCK = "/v1/locks/locks/report"
@@ -75,8 +76,7 @@ async def test_a_script_that_is_killed_keeps_no_session_alive(tmp_path: Path) ->
     )  # fmt: skip
     try:
         async with asyncio.timeout(20):
-            while not asked.exists() or "keep-alive" not in asked.read_text():
-                await asyncio.sleep(0.05)
+            await until(lambda: asked.exists() and "keep-alive" in asked.read_text())
         script.kill()
         await script.wait()
         await asyncio.sleep(0.5)

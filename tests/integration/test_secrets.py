@@ -24,7 +24,7 @@ from tests.integration.processes import (
     free_port,
     initial_members,
 )
-from tests.zookeeper_clients.lab import wait_until
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.integration
 

@@ -14,6 +14,7 @@ from jepsen_lite.clusters import log_follower
 from jepsen_lite.clusters.local import SETTINGS
 from jepsen_lite.clusters.log_follower import LogFollower, whole_log
 from jepsen_lite.history import entries
+from tests.polling import until
 
 KEPT = int(SETTINGS["storage.log_entries_kept"])
 PAGE = 300
@@ -77,8 +78,7 @@ async def following(*servers):
 
 async def copied(writer, count):
     """Wait for this many entries, and return their indexes."""
-    while len(indexes(writer.batches)) < count:
-        await asyncio.sleep(0.001)
+    await until(lambda: len(indexes(writer.batches)) >= count)
     return indexes(writer.batches)
 
 

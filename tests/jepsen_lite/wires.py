@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from jepsen_lite.clusters.network_state import NetworkState
@@ -19,13 +19,6 @@ WITHIN_S = 10.0
 def frame(body: bytes) -> bytes:
     """A frame as nodes send it."""
     return struct.pack(">I", len(body)) + body
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Wait for a condition, as long as a test may."""
-    async with asyncio.timeout(WITHIN_S):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 class Server:

@@ -9,7 +9,7 @@ import subprocess
 from kazoo.client import KazooClient
 
 from tests.integration.processes import HOST, free_port
-from tests.zookeeper_clients.lab import wait_until
+from tests.polling import wait_until
 
 REALM = "COORD.TEST"
 SERVICE = "zookeeper/localhost"

@@ -27,8 +27,9 @@ from coord_client import CreateMode, connect, digest_id
 from coord_client.kerberos import token_for
 from tests.integration.processes import ServedNode, initial_members
 from tests.kerberized.realm import REALM, SERVICE
+from tests.polling import wait_until
 from tests.protocol import jute
-from tests.zookeeper_clients.lab import PATIENCE_S, wait_until
+from tests.zookeeper_clients.lab import PATIENCE_S
 from tests.zookeeper_clients.relay import Relay
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("krb5kdc", "gssapi")]

@@ -15,7 +15,7 @@ from kazoo.security import make_acl
 
 from tests.integration.processes import HOST, free_port, is_serving
 from tests.kerberized.realm import REALM, SERVICE
-from tests.zookeeper_clients.lab import wait_until
+from tests.polling import wait_until
 
 pytestmark = [
     pytest.mark.integration,

@@ -20,6 +20,7 @@ from coord.protocol.zookeeper.jute import OPEN_ON_WIRE, packed_buffer
 from coord_client.hosts import parse_connect_string
 from tests.integration.processes import HOST, Cluster, four_letter_word, free_port, is_serving
 from tests.migrate.conftest import CREDENTIALS, SUPER_DIGEST, coord, dump, kazoo
+from tests.polling import HANG_AFTER_S, wait_until
 from tests.zookeeper_clients.ensembles import ZooKeeperEnsemble
 
 pytestmark = [
@@ -55,9 +56,10 @@ class ZooKeeper:
         with (self.work_dir / "log").open("ab") as log:
             command = [*JAVA, "-cp", jars, main, self.work_dir / "zoo.cfg"]
             self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.work_dir)
-        while not is_serving(self.hosts):
-            assert self.process.poll() is None, (self.work_dir / "log").read_text()
-            threading.Event().wait(0.05)
+        wait_until(
+            lambda: self.process.poll() is not None or is_serving(self.hosts), within_s=HANG_AFTER_S
+        )
+        assert self.process.poll() is None, (self.work_dir / "log").read_text()
 
     def kill(self):
         if self.process is not None:
@@ -280,13 +282,12 @@ def test_a_curator_leader_stays_leader(tmp_path):
 
         assert before[0] == "first"
         assert ask() == before
-        while (
-            coord(
-                "member", "list", "--json", "--hosts", leader.client, environment={}
-            ).stdout.count('"voter"')
-            < 3
-        ):
-            threading.Event().wait(0.1)
+        members = ("member", "list", "--json", "--hosts", leader.client)
+        wait_until(
+            lambda: coord(*members, environment={}).stdout.count('"voter"') >= 3,
+            "three voters",
+            within_s=HANG_AFTER_S,
+        )
         leader.kill()
         assert ask() == before
         assert ask("resign")[0] == "second"

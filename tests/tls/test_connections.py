@@ -16,6 +16,7 @@ from coord_client import tls as client_tls
 from coord_client.hosts import Host
 from coord_client.tls import tls_context
 from coord_client.transport import Link, TcpDialer
+from tests.polling import until
 from tests.tls.pki import Pki, configured
 
 HOST = "127.0.0.1"
@@ -73,8 +74,7 @@ class Served:
             return str(error)
 
     async def causes(self):
-        while not self.acceptor.failures.counts:
-            await asyncio.sleep(0.001)
+        await until(lambda: self.acceptor.failures.counts)
         return dict(self.acceptor.failures.counts)
 
 
@@ -180,8 +180,7 @@ async def test_optional_tls_serves_both_and_counts_plaintext(pki):
         assert await served.outcome(tls_context(pki.client())) == b"'CN=alice'"
         assert served.tls.status()["plaintext"]["client"] == 1
         served.callers[0].link.abort("done")
-        while served.tls.status()["plaintext"]["client"]:
-            await asyncio.sleep(0.001)
+        await until(lambda: not served.tls.status()["plaintext"]["client"])
 
 
 async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch):

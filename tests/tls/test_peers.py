@@ -15,6 +15,7 @@ from coord.node.peers.roster import Roster
 from coord.node.peers.transport import PeerTransport
 from coord.tls.peers import PeerTls
 from coord_client.tls import tls_context
+from tests.polling import until
 from tests.tls.pki import Pki, configured
 
 
@@ -57,13 +58,6 @@ async def pair(*tls):
         each.acceptor.drop_pending()
     for _ in range(10):
         await asyncio.sleep(0)
-
-
-async def until(condition):
-    """Wait for a true value."""
-    while not (found := condition()):
-        await asyncio.sleep(0.001)
-    return found
 
 
 @pytest.mark.parametrize(

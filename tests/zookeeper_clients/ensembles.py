@@ -10,8 +10,6 @@ import base64
 import hashlib
 import signal
 import subprocess
-import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
@@ -25,6 +23,7 @@ from tests.integration.processes import (
     free_port,
     is_serving,
 )
+from tests.polling import wait_until
 
 SUPER_PASSWORD: Final = "test"
 SESSION_MS: Final = 10_000
@@ -157,11 +156,8 @@ class ZooKeeperEnsemble:
                     ],
                     stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                 )  # fmt: skip
-        deadline = time.monotonic() + READY_WITHIN_S
-        for node in nodes:
-            while not is_serving(self.addresses[node]):
-                assert time.monotonic() < deadline, f"ZooKeeper {node} does not serve"
-                threading.Event().wait(0.05)
+        addresses = [self.addresses[node] for node in nodes]
+        wait_until(lambda: all(map(is_serving, addresses)), "ZooKeeper", within_s=READY_WITHIN_S)
 
     def kill(self, node: int) -> None:
         """``kill -9``."""

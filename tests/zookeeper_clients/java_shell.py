@@ -7,8 +7,9 @@ import subprocess
 import threading
 from typing import Final
 
+from tests.polling import wait_until
 from tests.zookeeper_clients.ensembles import SESSION_MS
-from tests.zookeeper_clients.lab import PATIENCE_S, wait_until
+from tests.zookeeper_clients.lab import PATIENCE_S
 
 JARS: Final = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-nop.jar"
 

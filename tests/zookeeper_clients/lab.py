@@ -4,29 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import signal
-import threading
-import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
 from kazoo.client import KazooClient
 
+from tests.polling import wait_until
 from tests.zookeeper_clients.ensembles import NODES, Ensemble
 from tests.zookeeper_clients.relay import Relay
 
 PATIENCE_S: Final = 30.0
 """Of the tests, not a promise: whatever is awaited arrives in a fraction of it, or never."""
-_PAUSE: Final = threading.Event()
-
-
-def wait_until(condition: Callable[[], Any], what: str = "") -> None:
-    """Wait until the condition holds."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline, f"in vain: {what or condition}"
-        _PAUSE.wait(0.02)
 
 
 class Lab:

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.polling import wait_until
 from tests.zookeeper_clients.java_shell import Shell
-from tests.zookeeper_clients.lab import Lab, wait_until
+from tests.zookeeper_clients.lab import Lab
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("java"), pytest.mark.needs("zookeeper.jar")]
 

@@ -17,13 +17,14 @@ from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState, KeeperState
 from kazoo.security import make_acl, make_digest_acl
 
+from tests.polling import wait_until
 from tests.zookeeper_clients.ensembles import (
     SESSION_MS,
     SHORT_SESSION_MS,
     SUPER_PASSWORD,
     digest_id,
 )
-from tests.zookeeper_clients.lab import PATIENCE_S, Lab, wait_until
+from tests.zookeeper_clients.lab import PATIENCE_S, Lab
 
 pytestmark = pytest.mark.needs("kazoo")
 

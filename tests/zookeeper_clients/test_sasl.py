@@ -13,10 +13,11 @@ from kazoo.security import make_acl
 
 from coord_client import connect
 from tests.integration.processes import ServedNode, initial_members
+from tests.polling import wait_until
 from tests.protocol import jute
 from tests.zookeeper_clients.ensembles import digest_id
 from tests.zookeeper_clients.java_shell import Shell
-from tests.zookeeper_clients.lab import PATIENCE_S, wait_until
+from tests.zookeeper_clients.lab import PATIENCE_S
 from tests.zookeeper_clients.relay import Relay
 
 PASSWORD = "sécret"

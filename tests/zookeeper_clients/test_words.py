@@ -10,8 +10,9 @@ import pytest
 from kazoo.client import KazooClient
 
 from tests.integration.processes import four_letter_word
+from tests.polling import wait_until
 from tests.zookeeper_clients.ensembles import NODES, SESSION_MS, Ensemble
-from tests.zookeeper_clients.lab import PATIENCE_S, Lab, wait_until
+from tests.zookeeper_clients.lab import PATIENCE_S, Lab
 
 pytestmark = pytest.mark.needs("kazoo")
 

@@ -7,14 +7,13 @@ import contextlib
 
 from coord.agent.render.task import RenderSettings, run
 from coord.agent.tasks import Report
+from tests.polling import until
 
 
 async def wait_until(condition):
-    """Poll until ``condition`` returns a true value, and return that."""
+    """``until``, but too short for the retry after a rejected file to hide a missed change."""
     async with asyncio.timeout(60):
-        while not (value := condition()):
-            await asyncio.sleep(0.005)
-    return value
+        return await until(condition)
 
 
 class Renderer:

@@ -15,6 +15,7 @@ from coord.model.errors import ConfigError, OperationTimeoutError
 from coord.model.features import FEATURE_LEVEL
 from coord_client import connect
 from tests.integration.processes import HOST, ServedNode, free_port, initial_members
+from tests.polling import until
 
 
 def run(*argv, code=0, **env):
@@ -86,8 +87,7 @@ async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog
         token = await operator.admin.create_token("ann")
         async with connect(host, auth=[("token", token)]) as ann:
             await operator.admin.revoke_token(token.split("_")[1], force=True)
-            while "still trying: the token credential was refused" not in caplog.text:
-                await asyncio.sleep(0.01)
+            await until(lambda: "still trying: the token credential was refused" in caplog.text)
             with pytest.raises(OperationTimeoutError, match="token credential was refused"):
                 await ann.get("/", timeout_s=0.05)
     assert token not in caplog.text

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import importlib
 import sys
-import threading
 
 from coord_client import sync
+from tests.polling import wait_until
 
 for step in sys.argv[2:]:
     if step == "import":
@@ -41,8 +41,7 @@ def levels():
     }
 
 
-while len(levels()) < 3:  # The client is idle.
-    threading.Event().wait(0.05)
+wait_until(lambda: len(levels()) >= 3)  # The client is idle.
 assert levels() == {"connected": 1, "suspended": 0, "/leader": 1}
 client.sync()
 client.close()

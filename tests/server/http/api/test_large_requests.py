@@ -30,6 +30,7 @@ from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from coord.server.http.context.services import LARGE_BODIES_MAX
 from coord.store.query import history
 from tests.node.single import create, get, put
+from tests.polling import until
 from tests.server.http.api.conftest import ROOT
 
 
@@ -202,11 +203,9 @@ async def test_an_abandoned_upload_is_no_server_error(api, caplog):
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
     writer.write(b"PUT /v1/nodes/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99999\r\n\r\nx")
     room = api.server.services.large_bodies
-    while room._value == LARGE_BODIES_MAX:
-        await asyncio.sleep(0.001)
+    await until(lambda: room._value != LARGE_BODIES_MAX)
     writer.close()
-    while room._value < LARGE_BODIES_MAX:
-        await asyncio.sleep(0.001)
+    await until(lambda: room._value >= LARGE_BODIES_MAX)
 
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
 

@@ -10,6 +10,7 @@ from coord.model import requests as rq
 from coord.model.errors import OperationTimeoutError
 from coord.model.types import ReadLevel
 from coord.server.http.backend import local_client, lock_queue
+from tests.polling import until
 from tests.server.http.api.conftest import Api
 
 LOCK = "/v1/locks/locks/report"
@@ -61,8 +62,7 @@ async def test_waiting_keeps_the_session_alive_and_nothing_longer(
     await api.post(LOCK, {}, headers=first)
     waiting = asyncio.create_task(api.post(LOCK, {"wait_ms": 60_000}, headers=second))
     began_ms = api.single.hands.now_ms
-    while api.single.hands.now_ms < began_ms + 10_000:
-        await asyncio.sleep(0.02)
+    await until(lambda: api.single.hands.now_ms >= began_ms + 10_000)
     assert (await api.get(f"/v1/sessions/{session}"))["state"] == "open"
 
     waiting.cancel()

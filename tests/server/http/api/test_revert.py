@@ -18,6 +18,7 @@ from coord.server.http.backend.local_client import Caller
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.audit import Records
 from tests.node.single import create, put
+from tests.polling import until
 from tests.server.http.api.conftest import ANN, BOB
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
@@ -154,8 +155,7 @@ async def test_a_revert_is_finished_and_audited_after_its_client_has_gone(api, m
 
     monkeypatch.setattr(Caller, "write_one", abandoned)
     asking = asyncio.create_task(api.post("/v1/revert/app", body))
-    while records[-1]["op"] != "request":
-        await asyncio.sleep(0.01)
+    await until(lambda: records[-1]["op"] == "request")
 
     assert values(api) == original
     assert [it["op"] for it in records[-2:]] == ["multi", "request"]

@@ -12,6 +12,7 @@ from coord.model.znode import CreateMode
 from coord.node.core.leaders import SILENCE, Leadership
 from coord.server.http.backend import local_client
 from tests.node.single import create
+from tests.polling import until
 from tests.server.http.api.conftest import ANN, BOB, Api
 
 
@@ -81,8 +82,7 @@ async def test_changes_of_the_leader_are_part_of_a_session_s_story(api: Api) -> 
     later = {"term": 7, "leader": 2, "since_ms": opened["opened_ms"] + 1, "reason": SILENCE}
     assert (await api.get(f"/v1/sessions/{session}"))["leaders"] == [later]
 
-    while api.single.hands.wall_ms() <= later["since_ms"]:
-        await asyncio.sleep(0.001)
+    await until(lambda: api.single.hands.wall_ms() > later["since_ms"])
     await api.ask("DELETE", f"/v1/sessions/{session}", headers=own)
     told = await api.get(f"/v1/sessions/{session}")
     history.kept.append(Leadership(8, 1, told["ended_ms"] + 1, SILENCE))

@@ -169,8 +169,7 @@ async def test_the_end_is_told(api: Api) -> None:
         api.single.node.gateway.end_all("draining", "for the test")
         ended = await stream.next()
     assert (ended.event, ended.data["code"]) == ("end", "connection-lost")
-    while api.server.services.feeds:
-        await asyncio.sleep(0.01)
+    await until(lambda: not api.server.services.feeds)
 
 
 async def test_a_client_that_goes_is_forgotten(api: Api) -> None:
@@ -192,8 +191,7 @@ async def test_a_client_that_reads_nothing_is_dropped(
     writer.write(b"GET /v1/watch/large?values=true HTTP/1.1\r\nHost: localhost\r\n\r\n")
     feeds = api.server.services.feeds
     async with asyncio.timeout(20):
-        while not feeds:
-            await asyncio.sleep(0.01)
+        await until(lambda: feeds)
         while feeds:
             await api.ask("PUT", "/v1/nodes/large", {"value": "x" * 1_000_000})
     writer.close()

@@ -14,8 +14,8 @@ from coord.node.gateway.auth.identity import digest_of
 from coord_client import Acl
 from coord_client.sync import connect
 from tests.integration.processes import HOST, ServedNode, free_port, initial_members
+from tests.polling import wait_until
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
-from tests.zookeeper_clients.lab import wait_until
 
 GRANTS = {"operator": {"/app": "write"}, "viewer": {"/app": "read"}}
 
