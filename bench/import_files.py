@@ -27,8 +27,8 @@ from coord.migrate.snapshots import write_snapshot
 from coord.migrate.staging import Znode, staged
 from coord.model import requests
 from coord.protocol.zookeeper.jute import INT, OPEN_ON_WIRE, packed_buffer
+from tests.zookeeper_server import JAR, STANDALONE_MAIN, ZooKeeperServer
 
-JAR: Final = Path("/usr/share/java/zookeeper.jar")
 FANOUT: Final = 1_000
 VALUE_BYTES: Final = 100
 TIME_MS: Final = 1_700_000_000_000
@@ -99,12 +99,15 @@ def run_coord(folder: Path, znodes: int) -> Run:
 def run_zookeeper(folder: Path, port: int) -> Run:
     """Start ZooKeeper on a copy of the files, and wait until it serves."""
     data = shutil.copytree(folder / "source", folder / "zookeeper")
-    (data / "zoo.cfg").write_text(
-        f"dataDir={data}\nclientPort={port}\nclientPortAddress=127.0.0.1\n"
-        "admin.enableServer=false\n"
-    )
-    main = "org.apache.zookeeper.server.ZooKeeperServerMain"
-    command = ["java", "-Xmx2g", "-cp", str(JAR), main, str(data / "zoo.cfg")]
+    server = ZooKeeperServer(data, f"127.0.0.1:{port}", ["-Xmx2g"], main=STANDALONE_MAIN)
+    settings = {
+        "dataDir": data,
+        "clientPort": port,
+        "clientPortAddress": "127.0.0.1",
+        "admin.enableServer": "false",
+    }
+    server.configure(settings)
+    command = server.command  # Run here, because its peak memory comes with its exit status.
     began_s = time.monotonic()
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:

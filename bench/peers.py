@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.servers import HOST, READY_S, Servers
+from tests.zookeeper_server import JAR, ZooKeeperServer
 
-JAR: Final = Path("/usr/share/java/zookeeper.jar")
 PORT: Final = 23_100
 HTTP_S: Final = 2.0
 
@@ -39,15 +39,11 @@ class ZooKeeper(Servers):
 
     def prepare(self, number: int) -> None:
         """Write its configuration."""
-        super().prepare(number)
-        data = self.directory_of(number) / "data"
-        data.mkdir(exist_ok=True)
-        (data / "myid").write_text(f"{number + 1}\n", encoding="ascii")
         settings = {
             "tickTime": 2000,
             "initLimit": 10,
             "syncLimit": 5,
-            "dataDir": data,
+            "dataDir": self.directory_of(number) / "data",
             "clientPort": self.port + number,
             "clientPortAddress": HOST,
             "maxClientCnxns": 0,
@@ -57,14 +53,15 @@ class ZooKeeper(Servers):
         for other in range(self.count):
             quorum, election = (self.port + 10 * purpose + other for purpose in (1, 2))
             settings[f"server.{other + 1}"] = f"{HOST}:{quorum}:{election}"
-        text = "".join(f"{name}={value}\n" for name, value in settings.items())
-        (self.directory_of(number) / "zoo.cfg").write_text(text, encoding="ascii")
+        self._server(number).configure(settings, number + 1)
 
     def command(self, number: int) -> list[str]:
         """One server."""
-        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        return self._server(number).command
+
+    def _server(self, number: int) -> ZooKeeperServer:
         heap = ["-Xms512m", "-Xmx1g"]
-        return ["java", *heap, "-cp", str(JAR), main, str(self.directory_of(number) / "zoo.cfg")]
+        return ZooKeeperServer(self.directory_of(number), self.address(number), heap)
 
     def is_ready(self) -> bool:
         """One leads, all others follow."""

@@ -12,15 +12,11 @@ from functools import partial
 
 from tests.apps.harness import owners, running, say, wait_for
 from tests.apps.patroni import LOCK, RETRY_TIMEOUT_S, TTL_S, database
-from tests.differential.servers import JAR
 from tests.integration.processes import HOST, four_letter_word, free_port, is_serving
 from tests.polling import repeat_for
+from tests.zookeeper_server import QUICK_START, ZooKeeperServer
 
 COORD = (sys.executable, "-m", "coord")
-ZOOKEEPER = (
-    "java", "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", JAR,
-    "org.apache.zookeeper.server.quorum.QuorumPeerMain",
-)  # fmt: skip
 
 
 class Host:
@@ -28,24 +24,30 @@ class Host:
 
     def __init__(self, directory, number):
         self.work_dir = directory / f"host-{number}"
-        self.data, self.zoo_cfg = self.work_dir / "zookeeper", self.work_dir / "zoo.cfg"
+        self.number, self.data = number, self.work_dir / "zookeeper"
         self.config = self.work_dir / "coord.toml"
         self.port = free_port()
         self.address = f"{HOST}:{self.port}"
-        self.line = f"server.{number}={HOST}:{free_port()}:{free_port()}\n"
+        self.peer = f"{HOST}:{free_port()}:{free_port()}"
+        self.zookeeper = ZooKeeperServer(self.work_dir, self.address, ["-Xmx96m", *QUICK_START])
         self.process = None
-        self.data.mkdir(parents=True)
-        (self.data / "myid").write_text(f"{number}\n")
 
     def start_zookeeper(self, stack, hosts):
         """Start it with the timeouts of ZooKeeper's sample configuration."""
-        self.zoo_cfg.write_text(
-            f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={self.data}\n"
-            f"clientPort={self.port}\nclientPortAddress={HOST}\nadmin.enableServer=false\n"
-            + "".join(host.line for host in hosts)
-        )
-        log = self.work_dir / "zookeeper.log"
-        self.process = stack.enter_context(running([*ZOOKEEPER, self.zoo_cfg], log))
+        settings = {
+            "tickTime": 2_000,
+            "initLimit": 10,
+            "syncLimit": 5,
+            "dataDir": self.data,
+            "clientPort": self.port,
+            "clientPortAddress": HOST,
+            "admin.enableServer": "false",
+            **{f"server.{host.number}": host.peer for host in hosts},
+        }
+        self.zookeeper.configure(settings, self.number)
+        self.zookeeper.start()
+        stack.callback(self.zookeeper.kill)
+        self.process = self.zookeeper.process
 
     def start_coord(self, stack):
         """Start it from the translated configuration."""
@@ -105,7 +107,8 @@ def move_patroni(directory, program):
     with ExitStack() as stack:
         for host in hosts:
             host.start_zookeeper(stack, hosts)
-        wait_for("ZooKeeper", lambda: all(is_serving(host.address) for host in hosts))
+        for host in hosts:
+            host.zookeeper.wait_serving()
         with database(directory, program, addresses) as db:
             patronictl = (
                 program.with_name("patronictl"),
@@ -114,7 +117,13 @@ def move_patroni(directory, program):
             )
             holder = owners(addresses, LOCK)
             for host in hosts:
-                files = (host.zoo_cfg, "-o", host.config, "--dir", host.work_dir / "coord")
+                files = (
+                    host.zookeeper.zoo_cfg,
+                    "-o",
+                    host.config,
+                    "--dir",
+                    host.work_dir / "coord",
+                )
                 _run(*COORD, "config", "from-zookeeper", *files)
             (leader,) = (host for host in hosts if host.has_mode("leader"))
             source = (leader.data, "--config", leader.config)

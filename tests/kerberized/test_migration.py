@@ -13,9 +13,10 @@ import pytest
 from kazoo.exceptions import NoAuthError
 from kazoo.security import make_acl
 
-from tests.integration.processes import HOST, free_port, is_serving
+from tests.integration.processes import HOST, free_port
 from tests.kerberized.realm import REALM, SERVICE
 from tests.polling import wait_until
+from tests.zookeeper_server import QUICK_START, STANDALONE_MAIN, ZooKeeperServer, debian_jars
 
 pytestmark = [
     pytest.mark.integration,
@@ -24,33 +25,31 @@ pytestmark = [
     pytest.mark.needs("java", "javac", "zookeeper.jar", "curator-recipes.jar"),
 ]
 
-JARS = [f"/usr/share/java/{it}.jar" for it in ("zookeeper", "curator-recipes", "slf4j-simple")]
+JARS = debian_jars("zookeeper", "curator-recipes", "slf4j-simple")
 COORD = [sys.executable, "-m", "coord"]
 TICKET_S = 8
 """Of service tickets. The Java client spins if its ticket-granting ticket lasts under a minute."""
-ZOO_CFG = """\
-dataDir={directory}/zookeeper
-clientPort={port}
-clientPortAddress=127.0.0.1
-maxSessionTimeout=120000
-admin.enableServer=false
-authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider
-sessionRequireClientSASLAuth=true
-kerberos.removeRealmFromPrincipal=true
-security.auth_to_local=RULE:[2:$1](hbase)s/h(.*)/$1/ RULE:[1:$1@$0](eve@.*) DEFAULT
-"""
+SETTINGS = {
+    "clientPortAddress": HOST,
+    "maxSessionTimeout": 120_000,
+    "admin.enableServer": "false",
+    "authProvider.1": "org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
+    "sessionRequireClientSASLAuth": "true",
+    "kerberos.removeRealmFromPrincipal": "true",
+    "security.auth_to_local": "RULE:[2:$1](hbase)s/h(.*)/$1/ RULE:[1:$1@$0](eve@.*) DEFAULT",
+}
 NAMES = [["ann"], ["base/node1"], [f"eve@{REALM}"]]
 """The rule for eve gives a name with @, which does not count."""
 
 
-def _java(realm, section, principal):
+def _jvm_flags(realm, section, principal):
     jaas = realm.directory / f"{section}.jaas"
     jaas.write_text(
         f"{section} {{ com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true"
         f' storeKey=true keyTab="{realm.keytab(principal)}" principal="{principal}@{REALM}"; }};'
     )
     return [
-        "java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp", ":".join(JARS),
+        "-Xmx256m", *QUICK_START,
         f"-Djava.security.krb5.conf={realm.config}", f"-Djava.security.auth.login.config={jaas}",
     ]  # fmt: skip
 
@@ -95,16 +94,19 @@ def test_replace_an_ensemble_in_place(realm, tmp_path):
     """Curator keeps its leadership, and reconnects after its first ticket has expired."""
     realm.add("leader")
     port, log = free_port(), tmp_path / "log"
-    hosts, zoo_cfg, config = f"localhost:{port}", tmp_path / "zoo.cfg", tmp_path / "coord.toml"
-    zoo_cfg.write_text(ZOO_CFG.format(directory=tmp_path, port=port))
-    server = [*_java(realm, "Server", SERVICE), "org.apache.zookeeper.server.ZooKeeperServerMain"]
-    client = [*_java(realm, "Client", "leader"), Path(__file__).with_name("Leader.java"), hosts]
+    hosts, config = f"localhost:{port}", tmp_path / "coord.toml"
+    flags = _jvm_flags(realm, "Server", SERVICE)
+    zookeeper = ZooKeeperServer(tmp_path, f"{HOST}:{port}", flags, JARS, STANDALONE_MAIN)
+    zookeeper.configure({"dataDir": tmp_path / "zookeeper", "clientPort": port, **SETTINGS})
+    source, zoo_cfg = Path(__file__).with_name("Leader.java"), zookeeper.zoo_cfg
+    client = ["java", *_jvm_flags(realm, "Client", "leader"), "-cp", JARS, source, hosts]
     with contextlib.ExitStack() as stack:
-        zookeeper = stack.enter_context(_running([*server, zoo_cfg], log))
+        zookeeper.start()
+        stack.callback(zookeeper.kill)
         jaas, data = realm.directory / "Server.jaas", tmp_path / "coord"
         _coord("config", "from-zookeeper", zoo_cfg, "--jaas", jaas, "--dir", data, "-o", config)
         config.write_text(config.read_text().replace(f':{port + 100}"', f':{free_port()}"'))
-        wait_until(lambda: is_serving(f"{HOST}:{port}"))
+        zookeeper.wait_serving()
         realm.limit_tickets(SERVICE, TICKET_S)  # Not earlier, because ZooKeeper would spin too.
         leader = stack.enter_context(_running(client, log))
         before = _state(leader)
@@ -117,7 +119,6 @@ def test_replace_an_ensemble_in_place(realm, tmp_path):
 
         wait_until(lambda: time.time() > expired_at)
         zookeeper.kill()
-        zookeeper.wait()
         report = _coord("import", "zookeeper-files", tmp_path / "zookeeper", "--config", config)
         assert "warning" not in report
         stack.enter_context(_running([*COORD, "serve", "--config", config], log))

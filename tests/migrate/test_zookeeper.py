@@ -18,10 +18,11 @@ import pytest
 from coord.migrate.wire import Ensemble, connected
 from coord.protocol.zookeeper.jute import OPEN_ON_WIRE, packed_buffer
 from coord_client.hosts import parse_connect_string
-from tests.integration.processes import HOST, Cluster, four_letter_word, free_port, is_serving
+from tests.integration.processes import HOST, Cluster, four_letter_word, free_port
 from tests.migrate.conftest import CREDENTIALS, SUPER_DIGEST, coord, dump, kazoo
 from tests.polling import HANG_AFTER_S, wait_until
 from tests.zookeeper_clients.ensembles import ZooKeeperEnsemble
+from tests.zookeeper_server import QUICK_START, ZooKeeperServer, debian_jars
 
 pytestmark = [
     pytest.mark.long,
@@ -30,8 +31,8 @@ pytestmark = [
     pytest.mark.needs("java", "zookeeper.jar", "kazoo"),
 ]
 
-JAVA = ["java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-DEBIAN_JARS = "/usr/share/java/zookeeper.jar:/usr/share/java/snappy-java.jar"
+JVM_FLAGS = ["-Xmx256m", *QUICK_START]
+JARS = os.environ.get("COORD_ZK_CLASSPATH", debian_jars("zookeeper", "snappy-java"))
 
 
 class ZooKeeper:
@@ -40,31 +41,29 @@ class ZooKeeper:
     def __init__(self, work_dir):
         self.work_dir, self.data, self.logs = work_dir, work_dir / "data", work_dir / "logs"
         self.hosts = f"{HOST}:{free_port()}"
-        self.process = None
+        self._server = ZooKeeperServer(work_dir, self.hosts, JVM_FLAGS, JARS)
 
     def start(self, compression=""):
-        self.work_dir.mkdir(exist_ok=True)
-        (self.work_dir / "zoo.cfg").write_text(
-            f"dataDir={self.data}\ndataLogDir={self.logs}\nclientPortAddress={HOST}\n"
-            f"clientPort={self.hosts.partition(':')[2]}\ntickTime=2000\nadmin.enableServer=false\n"
-            "extendedTypesEnabled=true\nforceSync=no\nsnapCount=300\npreAllocSize=256\n"
-            f"snapshot.compression.method={compression}\n"
-            f"DigestAuthenticationProvider.superDigest={SUPER_DIGEST}\n"
-        )
-        jars = os.environ.get("COORD_ZK_CLASSPATH", DEBIAN_JARS)
-        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
-        with (self.work_dir / "log").open("ab") as log:
-            command = [*JAVA, "-cp", jars, main, self.work_dir / "zoo.cfg"]
-            self.process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.work_dir)
-        wait_until(
-            lambda: self.process.poll() is not None or is_serving(self.hosts), within_s=HANG_AFTER_S
-        )
-        assert self.process.poll() is None, (self.work_dir / "log").read_text()
+        settings = {
+            "dataDir": self.data,
+            "dataLogDir": self.logs,
+            "clientPortAddress": HOST,
+            "clientPort": self.hosts.partition(":")[2],
+            "tickTime": 2_000,
+            "admin.enableServer": "false",
+            "extendedTypesEnabled": "true",
+            "forceSync": "no",
+            "snapCount": 300,
+            "preAllocSize": 256,
+            "snapshot.compression.method": compression,
+            "DigestAuthenticationProvider.superDigest": SUPER_DIGEST,
+        }
+        self._server.configure(settings)
+        self._server.start(cwd=self.work_dir)
+        self._server.wait_serving()
 
     def kill(self):
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
+        self._server.kill()
 
 
 @pytest.fixture
@@ -254,8 +253,11 @@ def test_a_curator_leader_stays_leader(tmp_path):
     ensemble, cluster = ZooKeeperEnsemble(tmp_path), Cluster(tmp_path)
     for number, address in ensemble.addresses.items():
         cluster[number].client = address
-    jars = ":".join(f"/usr/share/java/{name}.jar" for name in ("zookeeper", "curator-recipes"))
-    command = [*JAVA, "-cp", jars, Path(__file__).with_name("Leader.java"), cluster.hosts]
+    jars, source = (
+        debian_jars("zookeeper", "curator-recipes"),
+        Path(__file__).with_name("Leader.java"),
+    )
+    command = ["java", *JVM_FLAGS, "-cp", jars, source, cluster.hosts]
     with ExitStack() as stack:
         stack.callback(cluster.close)
         for number in cluster.nodes:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import signal
-import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from types import MappingProxyType
@@ -17,13 +16,11 @@ from typing import Final, Protocol
 
 from tests.integration.processes import (
     HOST,
-    READY_WITHIN_S,
     Cluster,
     ServedNode,
     free_port,
-    is_serving,
 )
-from tests.polling import wait_until
+from tests.zookeeper_server import JAR, LOG_WARNINGS, QUICK_START, ZooKeeperServer
 
 SUPER_PASSWORD: Final = "test"
 SESSION_MS: Final = 10_000
@@ -103,86 +100,62 @@ class CoordEnsemble:
         return self._cluster[node].process is not None
 
 
-_ZOO_CFG: Final = """\
-tickTime=200
-initLimit=50
-syncLimit=25
-minSessionTimeout={session_ms_min}
-maxSessionTimeout=60000
-dataDir={data}
-maxClientCnxns=0
-admin.enableServer=false
-4lw.commands.whitelist=*
-extendedTypesEnabled=true
-reconfigEnabled=true
-"""
-_LOG4J: Final = """\
-log4j.rootLogger=WARN, C
-log4j.appender.C=org.apache.log4j.ConsoleAppender
-log4j.appender.C.layout=org.apache.log4j.PatternLayout
-log4j.appender.C.layout.ConversionPattern=%d %-5p %c - %m%n
-"""
+_JVM_FLAGS: Final = (
+    "-Xmx256m", *QUICK_START,
+    "-Dznode.container.checkIntervalMs=500", "-Dzookeeper.forceSync=no",
+    "-Dreadonlymode.enabled=true",
+    f"-Dzookeeper.DigestAuthenticationProvider.superDigest={digest_id('super', SUPER_PASSWORD)}",
+)  # fmt: skip
+_LOG4J: Final = LOG_WARNINGS + "log4j.appender.C.layout.ConversionPattern=%d %-5p %c - %m%n\n"
 
 
 class ZooKeeperEnsemble:
     """Three of Debian's ZooKeeper servers."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._ports = {node: (free_port(), free_port(), free_port()) for node in NODES}
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._servers: dict[int, ZooKeeperServer] = {}
+        members = {}
         for node in NODES:
-            self._configure(node)
+            root, address = directory / str(node), f"{HOST}:{free_port()}"
+            self._servers[node] = ZooKeeperServer(root, address, _JVM_FLAGS, f"{root}:{JAR}")
+            members[f"server.{node}"] = f"{HOST}:{free_port()}:{free_port()};{address}"
+        for node, server in self._servers.items():
+            settings = {
+                "tickTime": 200,
+                "initLimit": 50,
+                "syncLimit": 25,
+                "minSessionTimeout": SESSION_MS_MIN,
+                "maxSessionTimeout": 60_000,
+                "dataDir": server.directory / "data",
+                "maxClientCnxns": 0,
+                "admin.enableServer": "false",
+                "4lw.commands.whitelist": "*",
+                "extendedTypesEnabled": "true",
+                "reconfigEnabled": "true",
+            }
+            server.configure(settings | members, node)
+            (server.directory / "log4j.properties").write_text(_LOG4J, encoding="ascii")
 
     @property
     def addresses(self) -> dict[int, str]:
         """``host:port`` for clients, by node."""
-        return {node: f"{HOST}:{ports[0]}" for node, ports in self._ports.items()}
+        return {node: server.address for node, server in self._servers.items()}
 
     def start(self, *nodes: int) -> None:
         """Start these and wait until they serve."""
         for node in nodes:
-            root = self._directory / str(node)
-            with (root / "zookeeper.log").open("ab") as log:
-                self._processes[node] = subprocess.Popen(
-                    [
-                        "java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
-                        "-Dznode.container.checkIntervalMs=500", "-Dzookeeper.forceSync=no",
-                        "-Dreadonlymode.enabled=true",
-                        "-Dzookeeper.DigestAuthenticationProvider.superDigest="
-                        + digest_id("super", SUPER_PASSWORD),
-                        "-cp", f"{root}:/usr/share/java/zookeeper.jar",
-                        "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(root / "zoo.cfg"),
-                    ],
-                    stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                )  # fmt: skip
-        addresses = [self.addresses[node] for node in nodes]
-        wait_until(lambda: all(map(is_serving, addresses)), "ZooKeeper", within_s=READY_WITHIN_S)
+            self._servers[node].start()
+        for node in nodes:
+            self._servers[node].wait_serving()
 
     def kill(self, node: int) -> None:
         """``kill -9``."""
-        process = self._processes.pop(node, None)
-        if process is not None:
-            process.kill()
-            process.wait()
+        self._servers[node].kill()
 
     def signal(self, node: int, number: signal.Signals) -> None:
         """Send it a signal."""
-        self._processes[node].send_signal(number)
+        self._servers[node].process.send_signal(number)
 
     def is_running(self, node: int) -> bool:
         """Whether its process is there."""
-        return node in self._processes
-
-    def _configure(self, node: int) -> None:
-        root = self._directory / str(node)
-        data = root / "data"
-        data.mkdir(parents=True)
-        (data / "myid").write_text(str(node), encoding="ascii")
-        (root / "log4j.properties").write_text(_LOG4J, encoding="ascii")
-        members = "".join(
-            f"server.{other}={HOST}:{peer}:{election};{HOST}:{client}\n"
-            for other, (client, peer, election) in self._ports.items()
-        )
-        settings = _ZOO_CFG.format(data=data, session_ms_min=SESSION_MS_MIN)
-        (root / "zoo.cfg").write_text(settings + members, encoding="ascii")
+        return self._servers[node].process is not None
