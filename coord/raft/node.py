@@ -377,11 +377,6 @@ class RaftNode:
         )
 
     @property
-    def first_term_committed(self) -> bool:
-        """Whether this server is the leader and has committed an entry of its own term."""
-        return self._raft.has_committed_in_term
-
-    @property
     def awaiting(self) -> set[NodeId]:
         """The followers whose clients wait for a commit. The driver adds and removes them.
 

@@ -34,6 +34,7 @@ from coord.store.query.reader import TreeReader
 from coord.store.tables.write_behind import WriteBehind
 from tests.store.log_fixtures import MEMBERS
 from tests.store.store_fixtures import CLUSTER, OPTIONS, Loop, StepWriter, catch_up
+from tests.store.subtree import subtree
 
 BOOT: Final = "the boot of all trials"
 NODES: Final = 150
@@ -103,7 +104,7 @@ Content = dict[str, tuple[bytes, bytes]]
 
 def read_content(reader: TreeReader) -> Content:
     """Every node that listings and lookups both know. Raises CorruptionError."""
-    listed = reader.subtree("/")[0]
+    listed = subtree(reader, "/")
     found: Content = {}
     for path, data, stat in listed:
         if path in found:

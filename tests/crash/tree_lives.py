@@ -7,6 +7,7 @@ from coord.model.requests import Delete, Multi, Set
 from coord.model.znode import CreateMode
 from tests.crash.member import Recorded, creation
 from tests.crash.registry import bootstrapped, workload
+from tests.store.tree_fixtures import flush_steps
 
 
 @workload
@@ -25,7 +26,7 @@ def flush_in_steps(member: Recorded) -> None:
     for batch in range(2):
         names = [f"/wide{batch}-{number}" for number in range(2_500)]
         member.do(*[member.create(name, b"x" * 50) for name in names])
-        for step, _ in enumerate(member.store.machine.flush_steps()):
+        for step, _ in enumerate(flush_steps(member.store.machine)):
             member.append(*member.sets(2))
             if step % 3:
                 member.apply()

@@ -549,7 +549,7 @@ class Cluster:
     def converged(self) -> bool:
         """One leader; every member it lists has applied all of its log."""
         process = self.leader()
-        if process is None or not process.node.first_term_committed:
+        if process is None or not process.node._raft.has_committed_in_term:
             return False
         membership = process.node.membership
         if membership.is_joint:

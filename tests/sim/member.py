@@ -36,6 +36,7 @@ from tests.sim.engine.raft_invariants import Key
 from tests.sim.invariants import DurableView
 from tests.sim.live_digest import LiveDigest
 from tests.sim.time_slices import SlicedLoop
+from tests.store.subtree import subtree
 
 if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
@@ -140,7 +141,7 @@ class Member:
     def tree(self) -> dict[str, tuple[bytes, bytes]]:
         """Return path → (data, stat) for every znode."""
         assert self.node is not None
-        entries, _ = self.node.reader.subtree("/")
+        entries = subtree(self.node.reader, "/")
         return {path: (bytes(data), bytes(stat)) for path, data, stat in entries}
 
     # --- lifecycle ------------------------------------------------------------------------------

@@ -288,3 +288,11 @@ def log() -> Iterator[Log]:
     yield made
     made.reader.close()
     env.close()
+
+
+def flush_steps(machine: StateMachine) -> Iterator[None]:
+    """``flush_tree`` in steps; entries may be applied between them."""
+    machine.flush_step()
+    while machine.is_flushing:
+        yield
+        machine.flush_step()

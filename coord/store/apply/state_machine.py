@@ -324,13 +324,6 @@ class StateMachine:
         """Stop the fold under way, if there is one. The next one repeats it."""
         self._env.abort_flush()
 
-    def flush_steps(self) -> Steps[None]:
-        """``flush_tree`` in steps; entries may be applied between them."""
-        self.flush_step()
-        while self._env.is_flushing:
-            yield
-            self.flush_step()
-
     def _store_state(self) -> None:
         """Add the state record and the samples to the flush that begins."""
         totals = self._env.totals  # Setting up a tree commits records outside any batch.

@@ -80,7 +80,6 @@ class _Pinned(NamedTuple):
 
 
 Listing = tuple[list[str], bytes, bool]
-Entry = tuple[str, bytes, bytes]
 
 
 class TreeReader:
@@ -245,19 +244,6 @@ class TreeReader:
             check_count(path, Node.of(record).children, len(names))
         return names, record[STAT_AT:STAT_END], more
 
-    def subtree(self, path: str, after: str = "", limit: int = 0) -> tuple[list[Entry], bool]:
-        """List a znode and its descendants, depth first, parents before children.
-
-        Returns up to ``limit`` (0 for all) items of (path, data, packed Stat) that follow the path
-        ``after``, and whether there are more.
-        """
-        entries: list[Entry] = []
-        for found, record in self._walk(path, after):
-            if limit and len(entries) == limit:
-                return entries, True
-            entries.append((found, self._data(record), record[STAT_AT:STAT_END]))
-        return entries, False
-
     def look(
         self, path: str, after: str, limit: int, enter: Callable[[str], bool] | None = None
     ) -> tuple[list[tuple[str, bytes]], bool]:
@@ -268,7 +254,10 @@ class TreeReader:
     def records(
         self, path: str, after: str, limit: int, enter: Callable[[str], bool] | None = None
     ) -> tuple[list[tuple[str, bytes]], bool]:
-        """As ``subtree``, but returns up to ``limit`` items of (path, record) and reads no blobs.
+        """List a znode and its descendants, depth first, without reading blobs.
+
+        Returns up to ``limit`` items of (path, record) that follow the path ``after``, and whether
+        there are more.
 
         The descendants of a znode for which ``enter`` is false are skipped. A page ends early if
         its records are unusually large or its ACLs are long. In the second case it ends before

@@ -10,7 +10,7 @@ from coord.model.limits import MIB
 from coord.store.engine.lmdb_kv import LmdbEnvironment, LmdbWriteTxn
 from tests.node.single import Single, create, put
 from tests.node.stepping import MEGABYTE, iterate
-from tests.store.tree_fixtures import Log, make_lmdb
+from tests.store.tree_fixtures import Log, flush_steps, make_lmdb
 
 pytestmark = pytest.mark.uncompiled
 
@@ -72,7 +72,7 @@ def test_large_values_are_flushed_by_a_thread(tmp_path, monkeypatch, size, threa
     )
     monkeypatch.setattr(log.env.engine, "is_writing_back", lambda: pytest.fail("it was asked"))
 
-    list(log.machine.flush_steps())
+    list(flush_steps(log.machine))
 
     assert threads == [thread]
     assert not log.env.is_waiting

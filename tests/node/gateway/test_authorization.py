@@ -13,6 +13,7 @@ from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.client import StreamPush
 from tests.node import zookeeper as zk
 from tests.node.single import Peer, Single, create, get, put
+from tests.store.subtree import subtree
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
 LIMITS, STATS = f"{QUOTA}/app/zookeeper_limits", f"{QUOTA}/app/zookeeper_stats"
@@ -96,13 +97,13 @@ def test_a_replay_does_not_reuse_the_acls_of_an_earlier_one(owner, outsider):
 def test_only_the_owner_changes_a_quota(owner, outsider, existing, write):
     """Alone or in a transaction, the write is denied and the session goes on."""
     ok(owner, *map(create, existing))
-    before = owner.single.node.reader.subtree("/")
+    before = subtree(owner.single.node.reader, "/")
 
     assert outsider.call(write).code == DENIED
     failed = outsider.call(rq.Multi((create("/a"), write, create("/b"))))
     assert failed.error().results == (0, DENIED, -2)
     assert outsider.call(rq.Multi((write,))).code == TransactionError.code
-    assert owner.single.node.reader.subtree("/") == before
+    assert subtree(owner.single.node.reader, "/") == before
     ok(outsider, create("/a"))
     ok(owner, write)
 

@@ -38,11 +38,13 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import NEWEST_FORMAT, STATE, open_tables, seal
 from coord.store.tables.write_behind import STEP_RECORDS, BehindTable, WriteBehind
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import (
     FailingEnvironment,
     Log,
     check_structure,
     contents,
+    flush_steps,
     make_lmdb,
     make_memory,
     slices_of,
@@ -92,7 +94,7 @@ def test_a_long_batch_pauses_every_five_hundred_operations(log: Log) -> None:
     committing = 4 * STEP_OPERATIONS // STEP_RECORDS
     assert steps_of(log, *creating(4 * STEP_OPERATIONS, "/m")) == 3 + committing
     paused, engine = 0, contents(log.engine)
-    for _ in log.machine.flush_steps():
+    for _ in flush_steps(log.machine):
         paused += 1
         assert contents(log.engine) == engine
     assert paused >= 4 * STEP_OPERATIONS // STEP_RECORDS
@@ -136,7 +138,7 @@ def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
     """What is written is the state after the entry with which it began; the rest stays pending."""
     log.apply_all(*creating(1_000))
     begun = log.machine.applied_index
-    for number, _ in enumerate(log.machine.flush_steps()):
+    for number, _ in enumerate(flush_steps(log.machine)):
         log.apply_all(commands.encode_write(requests.Set(f"/n{number}", b"", -1), 0, 0, 0, 0, None))
     lost = StateMachine(WriteBehind(log.engine))
     assert lost.applied_index == begun < log.machine.applied_index
@@ -156,13 +158,13 @@ def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
     assert isinstance(log.engine, FailingEnvironment)
     must_flush = [log.machine.must_flush]
     log.engine.left = STEP_RECORDS + 1
-    next(log.machine.flush_steps())
+    next(flush_steps(log.machine))
     must_flush.append(log.machine.must_flush)
     with pytest.raises(StorageError, match="disk failed"):
         log.machine.flush_tree()
     must_flush.append(log.machine.must_flush)
     log.engine.left = None
-    steps = log.machine.flush_steps()
+    steps = flush_steps(log.machine)
     next(steps)
     must_flush.append(log.machine.must_flush)
     for _ in steps:
@@ -178,7 +180,7 @@ def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
 def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
     """The fold under way is ended at once, and another made of what came since."""
     log.apply_all(*creating(1_000))
-    next(log.machine.flush_steps())
+    next(flush_steps(log.machine))
     log.apply_all(*creating(10, "/m"))
     log.machine.flush_tree()
     assert not log.machine.is_flushing
@@ -188,11 +190,11 @@ def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
 def test_a_flush_that_is_aborted_changes_nothing(log: Log) -> None:
     """The driver may drop it half-way too."""
     log.apply_all(*creating(2_000))
-    engine, view = contents(log.engine), log.reader.subtree("/")
-    next(log.machine.flush_steps())
+    engine, view = contents(log.engine), subtree(log.reader, "/")
+    next(flush_steps(log.machine))
     log.machine.abort_flush()
     assert contents(log.engine) == engine
-    assert log.reader.subtree("/") == view
+    assert subtree(log.reader, "/") == view
     log.machine.flush_tree()
     assert contents(log.engine) != engine
 

@@ -27,6 +27,7 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.znode_record import path_of
 from tests.store.apply.quotas import limit, stats
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
@@ -368,7 +369,7 @@ def test_the_stats_are_always_what_is_there(
     for start in range(0, len(entries), size):
         log.apply_all(*entries[start : start + size])
 
-    found, _ = log.reader.subtree("/q")
+    found = subtree(log.reader, "/q")
     data = sum(len(data) for _, data, _ in found)
     assert stats(log, "/q") == f"count={len(found)},bytes={data}".encode()
     log.machine.flush_tree()

@@ -36,6 +36,7 @@ from coord.store.tables.schema import listing_order
 from coord.store.tables.write_behind import WriteBehind
 from tests import strategies
 from tests.store.reference_model import ReferenceModel
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import (
     MAP_BYTES,
     Entry,
@@ -365,8 +366,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
     def states_agree(self) -> None:
         """Tree, sessions, history and floor are those of the model; the digest is exact."""
         model, reader = self.model, self.reader
-        listed, more = reader.subtree("/")
-        assert not more
+        listed = subtree(reader, "/")
         assert {path: (data, stat) for path, data, stat in listed} == {
             path: (node.data, node.stat()) for path, node in model.nodes.items()
         }

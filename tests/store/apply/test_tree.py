@@ -13,6 +13,7 @@ from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables import schema
 from coord.store.tables.znode_record import INT32_MAX, children_created, wrap32
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import Log, changes_of, contents, log
 
 __all__ = ["log"]
@@ -23,7 +24,7 @@ BOB = ("digest", "bob:y")
 
 def test_an_empty_tree_has_the_root_and_the_reserved_nodes(log: Log) -> None:
     """Root and /zookeeper exist from the start with zxid 0 and time 0, as in ZooKeeper."""
-    listed, _ = log.reader.subtree("/")
+    listed = subtree(log.reader, "/")
     assert [path for path, _, _ in listed] == [
         "/",
         "/zookeeper",

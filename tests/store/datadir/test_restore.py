@@ -37,6 +37,7 @@ from tests.store.store_fixtures import (
     take,
     write,
 )
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import Log
 
 WALL_MS = 1_800_000_000_001
@@ -74,7 +75,7 @@ def _own_something(store: MemberStore) -> None:
 def tree_of(store: MemberStore) -> dict[str, bytes]:
     """Path → data of all nodes but the reserved ones."""
     reader = store.reader()
-    entries, _ = reader.subtree("/")
+    entries = subtree(reader, "/")
     return {path: data for path, data, *_ in entries if not path.startswith("/zookeeper")}
 
 

@@ -14,6 +14,7 @@ from coord.raft.types import EntryKind, Incarnation, Member, Membership, NodeId
 from coord.store.engine.kv import Environment
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import PathKeys, open_tables
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import Log, make_lmdb, make_memory
 
 
@@ -41,7 +42,7 @@ def test_a_missing_node_is_none(log: Log) -> None:
     assert reader.stat("/a") is None
     assert reader.acl("/a") is None
     assert reader.children("/a") is None
-    assert reader.subtree("/a") == ([], False)
+    assert reader.records("/a", "", 10) == ([], False)
 
 
 def test_data_stat_and_acl(log: Log) -> None:
@@ -85,20 +86,20 @@ def test_a_subtree_is_listed_depth_first_and_can_be_resumed_anywhere(log: Log) -
     paths = ["/t", "/t/a", "/t/a/x", "/t/a/y", "/t/a-", "/t/b", "/t/b/z"]
     for path in paths:
         log.create(path, path.encode())
-    entries, more = log.reader.subtree("/t")
-    assert ([path for path, _, _ in entries], more) == (paths, False)
+    entries = subtree(log.reader, "/t")
+    assert [path for path, _, _ in entries] == paths
     assert all(data == path.encode() for path, data, _ in entries)
     assert all(stat == log.stat(path).pack() for path, _, stat in entries)
     for position, path in enumerate(paths):
-        page, more = log.reader.subtree("/t", path, 2)
-        assert [one for one, _, _ in page] == paths[position + 1 : position + 3]
+        page, more = log.reader.records("/t", path, 2)
+        assert [one for one, _ in page] == paths[position + 1 : position + 3]
         assert more == (position + 3 < len(paths))
-    assert [one for one, _, _ in log.reader.subtree("/t", "/t/a/xx")[0]] == paths[3:]
-    assert log.reader.subtree("/", "/t/b")[0][0][0] == "/t/b/z"
-    assert len(log.reader.subtree("/")[0]) == len(paths) + 4
+    assert [one for one, _ in log.reader.records("/t", "/t/a/xx", 10)[0]] == paths[3:]
+    assert log.reader.records("/", "/t/b", 10)[0][0][0] == "/t/b/z"
+    assert len(subtree(log.reader, "/")) == len(paths) + 4
 
 
-@pytest.mark.parametrize("list_all", [TreeReader.children, TreeReader.subtree])
+@pytest.mark.parametrize("list_all", [TreeReader.children, subtree])
 def test_a_listing_with_too_few_names_is_damage(
     log: Log, list_all: Callable[[TreeReader, str], object]
 ) -> None:

@@ -13,6 +13,7 @@ from coord.store.engine.lmdb_kv import LmdbReadTxn
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query import counts
 from coord.store.tables import write_behind
+from tests.store.subtree import subtree
 from tests.store.tree_fixtures import Log, make_lmdb
 
 pytestmark = pytest.mark.uncompiled
@@ -101,7 +102,7 @@ def test_counts_are_exact_without_a_flush_or_a_scan(emptied, monkeypatch):
         assert emptied.multi(*owned, Delete("/missing", -1), session=session).code != 0
         assert emptied.multi(*owned, session=session).code == 0
     emptied.close(ending)
-    expected = (len(emptied.reader.subtree("/")[0]), 3)
+    expected = (len(subtree(emptied.reader, "/")), 3)
 
     with monkeypatch.context() as patch:
         patch.setattr(write_behind.LiveView, "count", None)

@@ -38,6 +38,7 @@ from tests.protocol import jute
 from tests.protocol.jute import flag, i32, i64, text, texts
 from tests.server.http.api.conftest import ANN, BOB
 from tests.server.office import SETTINGS
+from tests.store.subtree import subtree
 
 DIGEST = digest_of("ann:secret")
 PRIVATE = (Acl(ALL, "digest", DIGEST),)
@@ -468,13 +469,13 @@ async def scene(api, monkeypatch):
 )
 async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credential, login):
     """No reply, error, cursor, header or event contains a marker."""
-    before = scene.reader.subtree("/")
+    before = subtree(scene.reader, "/")
     await call_http(scene, login)
     await call_other_routes(scene, login)
     call_native(scene, credential)
     call_zookeeper(scene, credential)
     call_words(scene, tmp_path)
-    after = scene.reader.subtree("/")
+    after = subtree(scene.reader, "/")
     await call_streams(scene, login)
 
     assert scene.found() == {}
