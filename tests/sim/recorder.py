@@ -1,7 +1,7 @@
 """Records the operations and sessions of the client library's session machine in the history.
 
-The library's errors carry no revision. They are recorded with ``UNKNOWN_REVISION``, and the
-checkers rely on the log for them.
+The library's errors carry no revision. A refused write is recorded with ``UNKNOWN_REVISION``, and
+the checkers rely on the log for it. For a refused read, the revision is taken from the reply.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from typing import Any, Final
 from coord.model import requests as rq
 from coord.model.errors import (
     CoordError,
+    NoAuthError,
+    NoNodeError,
     NoSpaceError,
     RequestError,
     SessionExpiredError,
@@ -27,6 +29,8 @@ from tests.sim.history import UNKNOWN_REVISION, WRITE_KINDS, History, Op, Outcom
 
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})
 """Errors that are recorded as FAIL, because the write was not executed."""
+READ_RESULTS: Final = frozenset({NoNodeError.code, NoAuthError.code})
+"""Errors of a read that follow from the tree, so that the model can check them."""
 NAMES: Final[dict[type, str]] = {
     rq.Create: "create",
     rq.Delete: "delete",
@@ -50,6 +54,8 @@ class Waiting:
         self.operation: Operation
         self.xid = 0
         """The xid with which the operation was last sent, or 0 if it has not been sent."""
+        self.refused_at = UNKNOWN_REVISION
+        """The revision at which a read was refused with one of ``READ_RESULTS``."""
         self._recorder = recorder
         self._behind = behind
         self._told = False
@@ -75,13 +81,14 @@ class Waiting:
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
         if error.definite:
-            # OK means a numbered write that the state machine refused. Other definite errors are
-            # FAIL.
+            # OK means a numbered write that the state machine refused, or a read that the tree
+            # did. Other definite errors are FAIL.
             decided = isinstance(error, RequestError) and error.code not in NO_ENTRY
-            outcome = Outcome.OK if decided and self.op.seq else Outcome.FAIL
+            is_placed = self.op.seq != 0 or self.refused_at != UNKNOWN_REVISION
+            outcome = Outcome.OK if decided and is_placed else Outcome.FAIL
         if outcome is Outcome.FAIL and not self.operation.seq:
             self.op.seq = 0  # The next write reuses its sequence number.
-        self.op.code, self.op.revision = error.code, UNKNOWN_REVISION
+        self.op.code, self.op.revision = error.code, self.refused_at
         self._recorder.ended(self, outcome)
         if self._behind is not None:
             self._behind.set_exception(error)
@@ -104,6 +111,8 @@ class SessionRecorder:
         self._history = history
         self._on_ended = on_ended
         self._life: SessionLife | None = None
+        self._read_refused = machine._read_refused
+        machine._read_refused = self._note_refusal  # type: ignore[method-assign]
 
     @property
     def under_way(self) -> int:
@@ -141,7 +150,7 @@ class SessionRecorder:
         if outcome is Outcome.OK:
             if op.kind in WRITE_KINDS:
                 self.writes_done += 1
-            else:
+            elif op.code == 0:
                 self.reads_done += 1
         self._on_ended(op)
 
@@ -172,6 +181,12 @@ class SessionRecorder:
             elif session and seq and (not op.seq or op.session == session):
                 op.session, op.seq = session, seq
         self._note_session()
+
+    def _note_refusal(self, operation: Operation, reply: Reply, now_ms: int) -> None:
+        """Keep the revision of a refused read before the machine turns the reply into an error."""
+        if isinstance(operation.waiter, Waiting) and reply.code in READ_RESULTS:
+            operation.waiter.refused_at = reply.revision
+        self._read_refused(operation, reply, now_ms)
 
     def _note_sent(self) -> None:
         """Mark the operations that were resent after a temporary refusal.

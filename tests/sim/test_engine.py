@@ -115,7 +115,8 @@ def test_streams_depend_on_seed_and_name_only() -> None:
     one.get("network").random()
 
     assert one.get("disk").random() == two.get("disk").random()
-    assert Streams(8).get("disk").random() != two.get("network").random()
+    assert Streams(8).get("disk").random() != Streams(7).get("disk").random()
+    assert Streams(7).get("network").random() != Streams(7).get("disk").random()
     assert f"{Streams(7).get('x').random():.12f}" == f"{Streams(7).get('x').random():.12f}"
 
 

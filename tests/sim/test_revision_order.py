@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen_lite.replay.codes import SET
+from jepsen_lite.replay.codes import MULTI, SET
 from tests.sim.checkers import revision_order
 from tests.sim.handmade import Handmade, entry
 from tests.sim.history import Op, Outcome, SessionLife
@@ -82,6 +82,12 @@ def _applied_twice(made: Handmade) -> None:
     made.history.log.append(
         entry(made.model.index + 1, (SET, made.session, 1, made.seq + 1, 0, None, "/r", b"2", -1))
     )
+
+
+def _one_number_executed_twice(made: Handmade) -> None:
+    """Log a numbered transaction twice without a session, the only kind that the model repeats."""
+    fields = (MULTI, 0, 0, 1, 0, None, ((SET, "/r", b"3", -1),))
+    made.history.log += [entry(made.model.index + step, fields) for step in (1, 2)]
 
 
 def _wrong_revision(made: Handmade) -> None:
@@ -160,6 +166,7 @@ def _asked_for_the_other_way_round(made: Handmade) -> None:
         (_wrong_stat, "read"),
         (_found_missing, "read"),
         (_applied_twice, "unasked"),
+        (_one_number_executed_twice, "twice"),
         (_wrong_revision, "revision"),
         (_accepted_stale_version, "answer"),
         (_garbled, "garbled"),

@@ -1,0 +1,29 @@
+"""What the recorder writes down for a library client is enough for the checkers."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.errors import NoAuthError, NoNodeError
+from tests.sim.checkers import revision_order
+from tests.sim.plan import Plan
+from tests.sim.run import run_plan
+
+
+@pytest.mark.simulation
+def test_a_refused_read_is_compared_with_the_model():
+    """The library's errors have no revision, so a wrong NoNode or NoAuth went unnoticed."""
+    clusters = []
+    plan = Plan(1, nodes=1, clients=1, library_every=1, programs=("tree",), fault_ms=500)
+    assert run_plan(plan, alter=clusters.append).problems == []
+    history = clusters[0].history
+    refused = next(
+        op
+        for op in history.ops
+        if op.client == "c1" and op.kind == "get" and op.code == NoNodeError.code
+    )
+
+    refused.code = NoAuthError.code
+
+    (problem,) = revision_order.check(history)
+    assert problem.startswith("revision_order/read: ")
