@@ -127,6 +127,26 @@ def test_no_import_cycles():
     assert set(graphlib.TopologicalSorter(imports).static_order()) == graph.modules
 
 
+def _imported_names(node):
+    """The dotted names that a statement imports."""
+    if isinstance(node, ast.ImportFrom):
+        return [f"{node.module}.{alias.name}" for alias in node.names]
+    return [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
+
+
+def test_no_test_module_is_imported():
+    """A file of tests can be changed or deleted without breaking another file."""
+    offenders = [
+        f"{_where(path, node)}: {name}"
+        for path in _sources(*FOLDERS)
+        for node in _nodes(path)
+        for name in _imported_names(node)
+        if name.startswith("tests.") and ".test_" in name
+    ]
+
+    _none(offenders, "move the shared code to a module whose name does not start with test_")
+
+
 def _modules_after(statement: str) -> set[str]:
     program = (
         f"import asyncio, sys; old = set(sys.modules); {statement}; print(*set(sys.modules) - old)"
@@ -236,16 +256,27 @@ def test_no_banned_call() -> None:
     _none(offenders, "banned calls")
 
 
+def _waits_for_nothing(call):
+    """Whether this is a timed wait for a new event, which nothing can set."""
+    return (
+        isinstance(call.func, ast.Attribute)
+        and isinstance(call.func.value, ast.Call)
+        and _dotted(call.func.value.func) in {"threading.Event", "Event"}
+        and bool(call.args or call.keywords)
+    )
+
+
 def test_tests_never_sleep() -> None:
     """A test waits for a condition or advances a clock; it never sleeps."""
     offenders = [
-        f"{_where(path, call)}: {name}"
+        _where(path, call)
         for path in _sources("tests")
+        if path != ROOT / "tests" / "polling.py"
         for call, name in _calls(path)
-        if name == "time.sleep"
+        if name == "time.sleep" or _waits_for_nothing(call)
     ]
 
-    _none(offenders, "wait for the condition itself")
+    _none(offenders, "wait for the condition itself, with tests/polling.py")
 
 
 APP_MAY_ASSIGN: Final = {

@@ -328,13 +328,6 @@ class StateMachine:
         """Stop the current flush, if there is one. The next flush writes its changes."""
         self._env.abort_flush()
 
-    def flush_steps(self) -> Steps[None]:
-        """``flush_tree`` in steps; entries may be applied between them."""
-        self.flush_step()
-        while self._env.is_flushing:
-            yield
-            self.flush_step()
-
     def _store_state(self) -> None:
         """Add the state record and the digest samples to the flush that is about to begin."""
         totals = self._env.totals  # Setting up a tree commits records outside any batch.
