@@ -68,10 +68,11 @@ class NodeSettings:
 
     @property
     def grace_ms(self) -> int:
-        """The time between a session's deadline and the proposal to expire it.
+        """The time between a session's deadline and the proposal to expire it (see ``GRACE_MS``).
 
-        It is at least three election timeouts, so that it outlasts any heartbeat acknowledgement
-        from a leader that has not yet noticed that it is deposed.
+        It is at least three times the longest election timeout. A server closes its ZooKeeper
+        connections after half this time without a heartbeat acknowledgement, so that limit too
+        exceeds the election timeout.
         """
         return max(GRACE_MS, 3 * self.raft.election_ticks_max * TICK_MS)
 

@@ -1,15 +1,21 @@
-"""The leader's policy: whose contact counts, and who is proposed to end. Pure.
+"""Decides on the leader which heartbeats to accept and which sessions to expire. Does no I/O.
 
-Rules (for guarantee 4 in docs/guide/guarantees.md):
-  1. Contact counts only while this node leads and knows which sessions earlier leaders have ended;
-     from that moment every session has its whole timeout again.
-  2. The end of a session is proposed at deadline + grace, naming its generation. From then on its
-     contact is refused until the log has decided, so that nobody is told *alive* of a session that
-     a committed entry is about to end.
-  3. Contact is dated when the gateway heard it, not when the batch came.
-  4. Time this node slept through is nobody's silence: deadlines move by the gap.
+A client relies on its locks for one session timeout after it sends a heartbeat that is
+acknowledged, so the session must not expire sooner (guarantee 4 in docs/guide/guarantees.md). The
+policy has four rules:
+  1. Heartbeats are accepted only while this server leads and knows which sessions earlier leaders
+     have expired. At that moment every session gets its full timeout again, because heartbeats are
+     not replicated and a new leader cannot know which ones its predecessors acknowledged.
+  2. A session's expiry is proposed one grace period after its deadline. The proposal may commit at
+     any time, so the session's heartbeats are refused from then on. The proposal names the
+     session's generation, and has no effect if the session attaches again first.
+  3. A heartbeat is dated by its age in the batch, so the wait for a batch does not extend the
+     session. The batch's time in transit is not subtracted, which can only make the deadline later.
+  4. A pause of this process moves every deadline by the length of the pause. Otherwise sessions
+     could expire because the leader had not read their heartbeats.
 
-What the log decided comes back through ``opened`` and ``closed``, at apply, on every node.
+The caller, ``LeaderExpiry``, decides when rule 1 is met, and confirms its leadership before it
+acknowledges a batch. It reports applied session commands through ``opened`` and ``closed``.
 """
 
 from __future__ import annotations
@@ -22,20 +28,27 @@ from coord.model.limits import ELECTION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN
 from coord.session.tracker import SessionTracker
 
 GRACE_MS: Final = 2_000
-"""Between a session's deadline and the proposal to end it: room for batches and acknowledgements
-under way, and for a deposed leader to notice. What it still acknowledges after its successor has
-started every timeout anew lets a client hold on for that much longer than the successor knows.
-A gateway without an acknowledged batch for half of it closes its ZooKeeper clients."""
+"""The minimum time between a session's deadline and the proposal to expire it.
+
+The grace period lets heartbeats that are still in a batch or in transit reach the leader. It also
+gives ZooKeeper clients, whose pings are answered without the leader, time to notice a disconnection
+before their sessions expire: a server closes their connections after half the grace period without
+an acknowledgement.
+
+Protection against a deposed leader's acknowledgements comes from confirming the leadership
+(``LeaderExpiry.record``), and does not depend on this period.
+"""
 CHECK_INTERVAL_MS: Final = 100
 """How often the leader looks for overdue sessions."""
 PAUSE_MS: Final = 400
-"""A longer gap between two looks at the clock means that this process did not run."""
+"""A gap of at least this length between two clock readings counts as a pause of this process."""
 PAUSES_KEPT: Final = 8
 EXPIRIES_AT_ONCE: Final = 64
-"""Every server applies each expiry, and other clients' writes wait behind them in the log."""
+"""The most expiries that one check returns. Every server applies each expiry, and other clients'
+writes wait behind them in the log."""
 LOADED_AT_ONCE: Final = 2_000
-"""Sessions that a new leader starts to track in one step. At one step per tick, SESSIONS_MAX are
-tracked before the first can be overdue."""
+"""The number of sessions that a new leader starts to track in one step. At one step per tick,
+SESSIONS_MAX sessions are tracked before the first can be overdue."""
 
 Lookup = Callable[[int], tuple[int, int] | None]
 """Returns a session's (generation, timeout_ms), or None unless it is open."""
@@ -45,7 +58,7 @@ assert 2 * ELECTION_TIMEOUT_MS_MAX < GRACE_MS <= 2 * SESSION_TIMEOUT_MS_MIN
 
 
 class Expiry(NamedTuple):
-    """A session to propose to end, and what its post-mortem should say."""
+    """A session whose expiry is to be proposed. ``reason`` is stored for ``coord why-session``."""
 
     session: int
     generation: int
@@ -53,21 +66,21 @@ class Expiry(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """This process did not run for ``gap_ms``, until ``ended_ms``."""
+    """A period of ``gap_ms``, ending at ``ended_ms``, in which this process did not run."""
 
     ended_ms: int
     gap_ms: int
 
 
 class ExpiryPolicy:
-    """One node's view; active only while it leads.
+    """Tracks session deadlines and selects the sessions to expire. Active only on the leader.
 
     Invariants:
-      * inactive ⇒ no session is tracked, no contact accepted, no end proposed.
-      * a session whose end is proposed accepts no contact until ``opened`` (its generation moved),
-        ``closed`` or ``withdrawn``.
-      * active ⇒ every open session is tracked or in ``_unloaded``. When it is loaded makes no
-        difference to its deadline.
+      * An inactive policy tracks no session, accepts no heartbeat and returns no expiry.
+      * Once ``check`` has returned a session, its heartbeats are refused until ``opened`` reports a
+        new generation, the proposal is ``withdrawn``, or the policy is activated again.
+      * While the policy is active, every open session is tracked or in ``_unloaded``. A session's
+        deadline does not depend on when it is loaded.
     """
 
     def __init__(self, leader: int, grace_ms: int = GRACE_MS, pause_ms: int = PAUSE_MS) -> None:
@@ -79,14 +92,15 @@ class ExpiryPolicy:
         self._seen_ms = 0
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_KEPT)
         self._unloaded: list[int] = []
-        """Sessions open at activation that no step has reached yet, the next one last."""
+        """The sessions that were open at activation and that ``_load_some`` has not reached yet, in
+        reverse order."""
         self._lookup: Lookup = lambda _session: None
         self._started_ms = 0
-        """When their timeouts began: the activation, moved by the pauses since."""
+        """When the timeouts of those sessions began: the time of activation plus all later
+        pauses."""
 
     @property
     def is_active(self) -> bool:
-        """Whether contact counts here."""
         return self._active
 
     @property
@@ -96,11 +110,11 @@ class ExpiryPolicy:
 
     @property
     def pauses(self) -> tuple[Pause, ...]:
-        """The last pauses of this process that were noticed while it led."""
+        """The most recent pauses of this process since the last activation."""
         return tuple(self._pauses)
 
     def deadlines(self) -> Iterator[tuple[int, int]] | None:
-        """(session, when its timeout ends unless it is heard); None while inactive."""
+        """Return (session, deadline) for each open session, or None while inactive."""
         return self._deadlines() if self._active else None
 
     def _deadlines(self) -> Iterator[tuple[int, int]]:
@@ -113,11 +127,12 @@ class ExpiryPolicy:
     # --- leadership ------------------------------------------------------------------------------
 
     def activate(self, sessions: Iterable[int], lookup: Lookup, now_ms: int) -> None:
-        """Start to count contact.
+        """Start to accept heartbeats, and give every session its full timeout (rule 1).
 
-        ``sessions``: the ids of all open sessions. Each gets its whole timeout: what an earlier
-        leader acknowledged is unknown, but cannot reach further. They are loaded through ``lookup``
-        in steps, or when heard, so its changes must reach ``opened`` before the next ``check``.
+        ``sessions`` holds the ids of all open sessions. To keep this call short, they are loaded
+        through ``lookup`` in steps, or at their first heartbeat. A session loaded that way has its
+        timeout counted from the activation, so the caller must report a later attach to ``opened``
+        before the next ``check``.
         """
         self._tracker.clear()
         self._pauses.clear()
@@ -141,33 +156,35 @@ class ExpiryPolicy:
         return None if session in self._tracker else self._lookup(session)
 
     def deactivate(self) -> None:
-        """This node no longer leads, or knows that it slept: forget all deadlines and proposals."""
+        """Forget all deadlines and proposed expiries, after a change of leadership or a stall."""
         self._active = False
         self._tracker.clear()
         self._unloaded.clear()
 
     def free_some(self) -> None:
-        """Free a part of what ``deactivate`` has forgotten. Call it regularly, active or not."""
+        """Free some of the memory that ``deactivate`` left. Call it regularly, even if inactive."""
         self._tracker.free_some()
 
-    # --- what apply says -------------------------------------------------------------------------
+    # --- applied entries --------------------------------------------------------------------------
 
     def opened(self, session: int, generation: int, timeout_ms: int, now_ms: int) -> None:
-        """A session was created or attached (applied): its whole timeout; voids a proposed end."""
+        """Start a session's full timeout after an entry that opens or attaches it was applied. A
+        new generation cancels a proposed expiry."""
         if self._active:
             self._observe(now_ms)
             self._tracker.opened(session, generation, timeout_ms, now_ms)
 
     def closed(self, session: int) -> None:
-        """A session was closed or expired (applied)."""
+        """Stop tracking a session after an entry that closes or expires it was applied."""
         self._tracker.closed(session)
 
-    # --- contact ---------------------------------------------------------------------------------
+    # --- heartbeats -------------------------------------------------------------------------------
 
     def record_heartbeats(self, heard: Sequence[tuple[int, int]], now_ms: int) -> list[int] | None:
-        """A gateway's batch of (session, ago_ms). None: do not acknowledge it.
+        """Extend deadlines from a batch of (session, milliseconds since its last contact).
 
-        Returns the sessions refused: ending, or not known (any more, or yet).
+        Returns the refused sessions, which are those that are unknown or whose expiry is proposed.
+        Returns None while inactive, and the batch must then not be acknowledged.
         """
         if not self._active:
             return None
@@ -182,11 +199,14 @@ class ExpiryPolicy:
             if tracker.is_handed_out(session) or not tracker.renew(session, now_ms - max(ago_ms, 0))
         ]
 
-    # --- ending ----------------------------------------------------------------------------------
+    # --- expiry -----------------------------------------------------------------------------------
 
     def check(self, now_ms: int) -> list[Expiry]:
-        """Sessions to propose to end now; call it every CHECK_INTERVAL_MS. Each comes once.
-        After a result of EXPIRIES_AT_ONCE, more may be due."""
+        """Return the expiries to propose now. Call it every CHECK_INTERVAL_MS.
+
+        Each expiry is returned once, unless it is withdrawn. If the result has EXPIRIES_AT_ONCE
+        items, more may be due.
+        """
         if not self._active:
             return []
         self._observe(now_ms)
@@ -206,18 +226,18 @@ class ExpiryPolicy:
         ]
 
     def is_ending(self, session: int) -> bool:
-        """Whether the session's end was proposed and the log has not decided yet."""
+        """Whether the session's expiry has been proposed and the outcome is not known yet."""
         return self._tracker.is_handed_out(session)
 
     def withdrawn(self, session: int) -> None:
-        """The proposal certainly did not enter the log: contact counts again, the next check
-        proposes again."""
+        """Accept the session's heartbeats again, because its expiry certainly did not enter the
+        log. A later check returns the session again if it is still overdue."""
         self._tracker.requeue(session)
 
     # --- pauses ----------------------------------------------------------------------------------
 
     def _observe(self, now_ms: int) -> None:
-        """Rule 4: a gap in our own looks at the clock is no session's silence."""
+        """Detect a pause since the previous call, and move all deadlines by its length (rule 4)."""
         gap_ms = now_ms - self._seen_ms
         assert gap_ms >= 0, "the clock is monotonic"
         self._seen_ms = now_ms

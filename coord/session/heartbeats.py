@@ -1,9 +1,11 @@
-"""A gateway's side of heartbeats: contacts batched for the leader, replies freed by its answer.
+"""Batches a server's session heartbeats for the leader and decides which pings can be answered.
 
-A native heartbeat's reply promises the client that the leader will not end its session before
-(send time + timeout); it may leave only once the leader has acknowledged the batch that held the
-heartbeat. ZooKeeper pings are answered at once; for them :meth:`is_cut_off` closes the connections
-of a node that the leader has not confirmed for half the grace. Pure: the caller brings the time.
+The reply to a native client's ping promises that the session will not expire within one timeout of
+sending the ping. The reply must therefore wait until the leader has acknowledged the batch that
+contains the ping. ZooKeeper pings are answered at once. In return, the caller closes its ZooKeeper
+connections when ``is_cut_off`` reports half a grace period without an acknowledgement.
+
+This module does no I/O, and the caller supplies the time.
 """
 
 from __future__ import annotations
@@ -14,25 +16,25 @@ from typing import Final, NamedTuple
 from coord.session.expiry import GRACE_MS
 
 BATCH_INTERVAL_MS: Final = 200
-"""How often a gateway sends its batch, empty or not."""
+"""How often a server sends a batch, even an empty one."""
 RESEND_MS: Final = 500
-"""A batch without an answer for this long is merged into the next one."""
+"""A batch that is not acknowledged within this time is merged into the next one."""
 
 assert BATCH_INTERVAL_MS + RESEND_MS < GRACE_MS // 2
 
 Token = Hashable
-"""What the caller needs to send a heartbeat's reply: connection and xid, for instance."""
+"""Identifies a ping to the caller, for example by its connection and xid."""
 
 
 class Batch(NamedTuple):
-    """One message to the leader: each session with the milliseconds since it was heard."""
+    """One message to the leader. ``heard`` holds (session, milliseconds since its last contact)."""
 
     id: int
     heard: list[tuple[int, int]]
 
 
 class _Contact:
-    """Sessions heard since some moment, and the heartbeats that wait for an answer."""
+    """The contents of one batch: each session's last contact, and the unanswered pings."""
 
     __slots__ = ("heard_ms", "pings", "sent_ms")
 
@@ -43,12 +45,14 @@ class _Contact:
 
 
 class HeartbeatBatch:
-    """Contacts on their way from this gateway to the leader.
+    """The heartbeats that this server has received and the leader has not yet acknowledged.
 
     Invariants:
-      * every heartbeat that waits for its reply is in ``_open`` or in exactly one unanswered batch,
-        and its session is in the same place, heard at or after the heartbeat.
-      * batch ids only grow; the answer to a batch that was merged into a later one says nothing.
+      * Every unanswered ping is either in ``_open`` or in exactly one batch of ``_sent``. The same
+        batch has a contact of its session that is no older than the ping, so acknowledging the
+        batch covers the ping.
+      * Batch ids only grow. The acknowledgement of a batch that was merged into a later one is
+        ignored.
     """
 
     def __init__(self, now_ms: int, grace_ms: int = GRACE_MS) -> None:
@@ -60,31 +64,32 @@ class HeartbeatBatch:
         """When the newest acknowledged batch was sent."""
 
     def heard(self, session: int, now_ms: int) -> None:
-        """Anything came from a session's client; news older than what is known changes nothing."""
+        """Record contact with a session's client, unless the next batch has a later one."""
         heard_ms = self._open.heard_ms
         if now_ms > heard_ms.get(session, -1):
             heard_ms[session] = now_ms
 
     def heard_all(self, heard_ms: dict[int, int]) -> None:
-        """Like ``heard`` for each session, without a call for each of thousands."""
+        """Do what ``heard`` does for many sessions, without the cost of a call for each."""
         known = self._open.heard_ms
         newer = {it: known[it] for it in known.keys() & heard_ms.keys() if known[it] > heard_ms[it]}
         known.update(heard_ms)
         known.update(newer)
 
     def ping(self, session: int, token: Token, now_ms: int) -> None:
-        """A heartbeat came; ``token`` is given back when its reply may leave."""
+        """Record a ping. ``acknowledged`` returns ``token`` once the ping can be answered."""
         self.heard(session, now_ms)
         self._open.pings.append((session, token))
 
     def forget(self, session: int) -> None:
-        """The session's connection has gone: its waiting heartbeats are answered by nobody."""
+        """Drop the contacts and unanswered pings of a session whose connection has closed."""
         for contact in (self._open, *self._sent.values()):
             if contact.heard_ms.pop(session, None) is not None:
                 contact.pings = [ping for ping in contact.pings if ping[0] != session]
 
     def take(self, now_ms: int) -> Batch:
-        """The next batch to send, empty if nobody was heard: an answer also confirms the link."""
+        """Return the next batch to send. An empty batch must be sent too, because its
+        acknowledgement shows that this server is not cut off."""
         for batch_id in [
             number
             for number, contact in self._sent.items()
@@ -100,21 +105,22 @@ class HeartbeatBatch:
         return Batch(self._last_id, heard)
 
     def leader_changed(self) -> None:
-        """No answer to what was sent counts any more: it goes again with the next batch."""
+        """Move all unacknowledged heartbeats into the next batch. Late acknowledgements of the
+        earlier batches are then ignored."""
         for batch_id in list(self._sent):
             self._merge(batch_id)
 
     def _merge(self, batch_id: int) -> None:
-        """Put an unanswered batch's contacts back, dated as they were heard."""
+        """Move an unacknowledged batch into the next one, keeping its original contact times."""
         contact = self._sent.pop(batch_id)
         self.heard_all(contact.heard_ms)
         self._open.pings[:0] = contact.pings
 
     def acknowledged(self, batch_id: int, refused: Collection[int] = ()) -> list[Token]:
-        """The leader counted a batch, but for ``refused``. Returns whose replies may leave.
+        """Handle the leader's acknowledgement, and return the tokens of the pings to answer.
 
-        The heartbeats of refused sessions get no reply: their clients learn the session's end, or
-        ask again.
+        The pings of ``refused`` sessions are dropped, because a reply would promise a timeout that
+        the leader has not granted. Their clients ping again or learn that the session has ended.
         """
         contact = self._sent.pop(batch_id, None)
         if contact is None:
@@ -123,5 +129,5 @@ class HeartbeatBatch:
         return [token for session, token in contact.pings if session not in refused]
 
     def is_cut_off(self, now_ms: int) -> bool:
-        """No acknowledged batch for half the grace: ZooKeeper clients are to be closed."""
+        """Whether no batch sent in the last half of a grace period has been acknowledged."""
         return now_ms - self._confirmed_ms >= self._cut_off_ms

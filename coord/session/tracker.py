@@ -1,8 +1,11 @@
-"""Deadlines of sessions, earliest first. Leader side; pure: the caller brings the time.
+"""Keeps the leader's session deadlines in a heap. The caller supplies the time.
 
-A session has one heap entry at most. Contact only moves the session's own deadline; the heap
-entry stays where it is and is put right when it surfaces, so that contact costs one dictionary
-look-up however many sessions there are.
+A heartbeat updates the session's deadline but not its heap entry, so it costs one dictionary lookup
+however many sessions there are. When the entry reaches the top of the heap and appears overdue,
+``overdue`` compares it with the real deadline and queues it again if necessary.
+
+A session is *handed out* once ``overdue`` has returned it. It is still tracked, but has no valid
+heap entry, so it is not returned twice.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ class Overdue(NamedTuple):
     generation: int
     deadline_ms: int
     heard_ms: int
-    """When it was last heard, as far as acknowledged contact goes."""
+    """The last recorded contact or restart of the timeout, plus the length of later pauses."""
 
 
 class _Row:
@@ -33,31 +36,33 @@ class _Row:
         self.heard_ms = now_ms
         self.deadline_ms = now_ms + timeout_ms
         self.queued_ms: int | None = None
-        """Time of this row's heap entry; None: handed out. Other entries of it are void."""
+        """The key of the session's valid heap entry, or None if the session is handed out. Entries
+        with another key are stale and are skipped."""
 
 
 LOOKED_AT_ONCE: Final = 2_000
-"""Heap entries: about 5 ms. After an election the deadlines of all sessions are one moment."""
+"""The most heap entries that one call of ``overdue`` examines, which takes about 5 ms. The limit
+matters after an election, when all timeouts start together and many entries come due at once."""
 FREED_AT_ONCE: Final = 10_000
 TIMEOUT_MS_MAX: Final = SESSION_TIMEOUT_MS_CEILING
-"""A timeout beyond it is a defect of the caller."""
 
 
 class SessionTracker:
-    """Sessions by deadline.
+    """Sessions ordered by deadline.
 
     Invariants:
-      * deadline = heard + timeout for every session, and heard never moves back: contact extends
-        a deadline or leaves it.
-      * every session not handed out by :meth:`overdue` has exactly one valid heap entry, at or
-        before its deadline.
+      * A session's deadline is its last contact plus its timeout. The time of the last contact
+        never decreases, so a delayed heartbeat cannot shorten a session.
+      * Every session that is not handed out has exactly one valid heap entry, whose key is no later
+        than its deadline.
     """
 
     def __init__(self) -> None:
         self._rows: dict[int, _Row] = {}
         self._heap: list[tuple[int, int]] = []
         self._shift_ms = 0
-        """Sum of the pauses; rows and heap hold times less this, so that a pause moves all."""
+        """The total length of all pauses. Stored times have it subtracted, so that increasing it
+        moves every deadline at once."""
         self._forgotten: list[tuple[dict[int, _Row], list[tuple[int, int]]]] = []
 
     def __len__(self) -> int:
@@ -67,9 +72,11 @@ class SessionTracker:
         return session in self._rows
 
     def opened(self, session: int, generation: int, timeout_ms: int, now_ms: int) -> None:
-        """A session was created or attached: whole timeout from now, in its new generation.
+        """Start the full timeout of a session that was opened or attached.
 
-        A repeat of the generation already known is contact, no more: it does not undo a hand-out.
+        A new generation returns a handed-out session to the heap. A repeat of the current
+        generation counts only as a heartbeat, and is ignored if the session is handed out, because
+        the proposed expiry still applies to that generation.
         """
         assert 0 < timeout_ms <= TIMEOUT_MS_MAX
         row = self._rows.get(session)
@@ -94,11 +101,11 @@ class SessionTracker:
         heapq.heappush(self._heap, (row.deadline_ms, session))
 
     def closed(self, session: int) -> None:
-        """The session has ended; an unknown one is no error."""
+        """Stop tracking the session, if it is tracked."""
         self._rows.pop(session, None)
 
     def renew(self, session: int, heard_ms: int) -> bool:
-        """The session was heard at ``heard_ms``. False if it is not known."""
+        """Record contact at ``heard_ms``. Returns False if the session is not tracked."""
         row = self._rows.get(session)
         if row is None:
             return False
@@ -109,10 +116,11 @@ class SessionTracker:
         return True
 
     def overdue(self, now_ms: int, grace_ms: int = 0, most: int = LOOKED_AT_ONCE) -> list[Overdue]:
-        """Sessions whose deadline + grace has passed, each handed out once, earliest first. Those
-        beyond ``most`` are left for the next calls.
+        """Hand out up to ``most`` sessions that are at least ``grace_ms`` past their deadlines.
 
-        One handed out stays known; :meth:`requeue`, ``opened`` or ``closed`` decides about it.
+        Sessions come in the order of their heap entries. One call examines at most LOOKED_AT_ONCE
+        entries, so even a short result may leave overdue sessions for later calls. A session stays
+        handed out until ``requeue``, ``closed``, or ``opened`` with a new generation.
         """
         limit = now_ms - self._shift_ms - grace_ms
         found: list[Overdue] = []
@@ -139,33 +147,32 @@ class SessionTracker:
         return found
 
     def requeue(self, session: int) -> None:
-        """A session handed out was not ended after all: watch its deadline again."""
+        """Return a handed-out session to the heap, with its deadline unchanged."""
         row = self._rows.get(session)
         if row is not None and row.queued_ms is None:
             self._queue(session, row)
 
     def is_handed_out(self, session: int) -> bool:
-        """Whether ``overdue`` has named the session and nothing has been decided since."""
         row = self._rows.get(session)
         return row is not None and row.queued_ms is None
 
     def shift(self, gap_ms: int) -> None:
-        """Move every deadline ``gap_ms`` later: the watcher itself was not watching."""
+        """Move every deadline ``gap_ms`` later, after a pause of this process."""
         assert gap_ms >= 0
         self._shift_ms += gap_ms
 
     def deadline_ms(self, session: int) -> int | None:
-        """When the session's timeout ends unless it is heard; None if not known."""
+        """Return the session's deadline, or None if it is not tracked."""
         row = self._rows.get(session)
         return None if row is None else row.deadline_ms + self._shift_ms
 
     def deadlines(self) -> Iterator[tuple[int, int]]:
-        """(session, deadline) of all that are known."""
+        """Yield (session, deadline) for each tracked session."""
         for session, row in self._rows.items():
             yield session, row.deadline_ms + self._shift_ms
 
     def clear(self) -> None:
-        """Forget everything. Freeing many sessions is slow, so :meth:`free_some` completes it."""
+        """Forget all sessions. Freeing many at once is slow, so ``free_some`` does it in steps."""
         if self._rows or self._heap:
             self._forgotten.append((self._rows, self._heap))
             self._rows, self._heap = {}, []
