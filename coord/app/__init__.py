@@ -1,12 +1,12 @@
-"""The composition root: the one place that builds a running node from its parts.
+"""The composition root, which builds a running server from its parts.
 
-What it does: binds ports, opens the store, founds or joins the cluster, wires node, transport and
-listener, answers signals, and ends the process with a code that says why. What it does not: decide
-anything about data. Who calls it: ``coord serve`` and ``jepsen_lite.servers`` (with another clock
-or disk). May import everything below the command line.
+This package binds the ports, opens the store, bootstraps or joins the cluster, connects the node to
+its transport and listeners, handles signals and chooses the exit code. It makes no decisions about
+data. Its callers are ``coord serve`` and ``jepsen_lite.servers``, which substitutes the clock or
+the disk. It may import every layer below the command line.
 
-Nothing is imported here: ``failures`` must be cheap. Read next: ``application.py``, which reads
-from top to bottom as a node's life.
+Start reading at ``application.py``, which follows a server from startup to shutdown. This file
+imports nothing, so that importing ``failures`` stays cheap.
 """
 
 from __future__ import annotations

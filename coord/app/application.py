@@ -1,8 +1,8 @@
-"""A node's life: bind, open, found or join, serve, drain, stop.
+"""Runs a server: binds its ports, opens its store, bootstraps or joins, serves and shuts down.
 
-Every way out has a code (``failures``). A fatal error ends the process on the spot, without
-flushing, closing or acknowledging anything: what was acknowledged is durable, and nothing that the
-process would still do is trusted.
+The exit codes are in ``failures``. A fatal error ends the process at once, without flushing or
+closing the store or acknowledging any more requests. Acknowledged writes are already durable, and
+the state in memory may be wrong after such an error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Listening sockets, bound before anything else is done, and who holds a port that is taken."""
+"""Binds the server's sockets at startup, and identifies the process that holds a port in use."""
 
 from __future__ import annotations
 

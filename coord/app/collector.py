@@ -1,9 +1,10 @@
 """Keeps the pauses of Python's cycle collector short.
 
-A collection cannot be divided, and takes time for every object that it visits. The young
-generations are therefore kept small. The oldest is collected regularly while that is cheap. Client
-and HTTP connections leave no cycles, so a large one is collected only if a leak is likely: the heap
-has grown, and young collections find many cycles.
+A collection cannot be interrupted, and its duration grows with the number of objects that it
+visits. The young generations are therefore kept small. The oldest generation is collected regularly
+while that is cheap. Client and HTTP connections leave no cycles, so once that generation is large
+it is collected only if a leak is likely: the heap has grown, and young collections find many
+cycles.
 """
 
 from __future__ import annotations

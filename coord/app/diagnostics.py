@@ -1,4 +1,4 @@
-"""Adds what only the process knows to a server's diagnostics: settings, files and connections."""
+"""Adds the process's settings, files and connections to a server's diagnostics."""
 
 from __future__ import annotations
 

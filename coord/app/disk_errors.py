@@ -1,4 +1,4 @@
-"""Messages for a data directory that is full or unwritable. Neither should read like damage."""
+"""Error messages for a full or unwritable data directory. They must not suggest corruption."""
 
 from __future__ import annotations
 

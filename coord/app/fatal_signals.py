@@ -1,8 +1,8 @@
-"""Leaves a reason behind when a fatal signal ends the process.
+"""Records a fatal signal in the data directory, so that the next start knows of the crash.
 
-LMDB faults or aborts on a damaged file, and a mapping whose disk cannot be read faults too. The
-handler writes the signal and the Python stacks into the directory's ``suspect`` file, where the
-next start finds it (``coord.store.datadir.corruption_marker``).
+LMDB can fault or abort on a damaged file, and reading a mapped file faults if the disk fails. The
+handler writes the signal and the Python stacks to the corruption marker, which is the file
+``suspect`` (see ``coord.store.datadir.corruption_marker``).
 """
 
 from __future__ import annotations

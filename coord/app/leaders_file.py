@@ -1,7 +1,7 @@
-"""Who has led, in a file beside the data: a node that is started again still tells who led before.
+"""Saves the history of leaders in the data directory, so that it survives a restart.
 
-It is for people. Nothing is decided by it, it is not synced, and one that cannot be read or written
-is done without.
+The history is only shown to operators, and no decision depends on it. The file is therefore not
+synced, and a failure to read or write it only logs a warning.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""How the process writes its log: one line per event to stderr, for people or for machines.
+"""Writes the server's log to stderr, one line per event, as text or JSON.
 
-The product logs through the standard library with fields as ``extra``; here they become
-``key=value`` pairs or JSON members. (A logging library would cost 100 ms of every start.)
+The code logs through the standard library and passes fields as ``extra``. This module formats them
+as ``key=value`` pairs or JSON members. A logging library would add 100 ms to every start.
 """
 
 from __future__ import annotations

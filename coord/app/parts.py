@@ -1,4 +1,4 @@
-"""The parts of a node that touch the machine: its clock, its event loop, its dice."""
+"""A node's interfaces to the operating system: clock, event loop, randomness and process exit."""
 
 from __future__ import annotations
 

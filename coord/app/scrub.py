@@ -1,12 +1,14 @@
-"""Reads everything on disk again, now and then, in child processes: damage to what nobody asks for
-would else be found on the day it is needed, when other copies may be gone.
+"""Periodically verifies the log, the tree and the snapshots in child processes.
 
-Log and tree are checked while the node uses them (``coord.store.datadir.verify_files --live``);
-damage there ends the node. A damaged snapshot is dropped, and another one taken; one that a
-follower could not use is checked at once.
+Without a scrub, damage to rarely read data would be noticed only when the data is needed, and the
+other copies may be lost by then.
 
-The check of the tree is given up if the file grows too much meanwhile: what its reader sees cannot
-be overwritten, and the file never shrinks.
+The log and the tree are checked while the server uses them (``coord.store.datadir.verify_files
+--live``), and damage to either stops the server. A damaged snapshot is dropped and a new one is
+taken. A snapshot that a follower could not use is checked at once.
+
+The check of the tree is cancelled if the file grows too much meanwhile. LMDB cannot reuse the pages
+that the check's read transaction sees, and the file never shrinks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Logs a server's changes of state, by comparing it with what the previous check saw.
+"""Logs a server's changes of state, by comparing the state with that of the previous check.
 
-It only reads the node, so Raft, the store and the simulator know nothing of it. A problem is logged
-when it begins, with its cause, and when it ends, with its duration. The messages are listed in
-docs/operations/troubleshooting.md.
+This module only reads the node, so Raft, the store and the simulator do not depend on it. A problem
+is logged with its cause when it begins, and with its duration when it ends. The messages are listed
+in docs/operations/troubleshooting.md.
 """
 
 from __future__ import annotations

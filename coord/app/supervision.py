@@ -1,4 +1,4 @@
-"""What a supervisor and this process tell each other: readiness, watchdog, the parent's death."""
+"""Sends readiness and watchdog notifications to systemd, and detects the parent process's exit."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""How a restored server takes over from the cluster that it was restored from.
+"""Lets a restored server take over from the cluster that it was restored from.
 
-It dials its former peers, so that an empty one joins it instead of bootstrapping. On its first
-start it serves only once no other cluster has been able to grant locks at their addresses for a
-session timeout: until then a client may still be using such a lock.
+The server connects to its former peers, so that a peer with an empty data directory joins it
+instead of bootstrapping. On its first start, it serves only after no other cluster has been able to
+grant locks at those peers' addresses for one session timeout. Until then, a client may still be
+using such a lock.
 """
 
 from __future__ import annotations

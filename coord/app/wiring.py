@@ -1,4 +1,4 @@
-"""From the configuration to the node's parts: plain constructions, no life yet."""
+"""Constructs a node's parts from the configuration. The caller starts them."""
 
 from __future__ import annotations
 

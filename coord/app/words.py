@@ -1,4 +1,4 @@
-"""The four-letter words of a node: its settings by ZooKeeper's names, and who it says it is."""
+"""Sets up ZooKeeper's four-letter commands, with the settings and version that they report."""
 
 from __future__ import annotations
 
