@@ -81,12 +81,6 @@ class HeartbeatBatch:
         self.heard(session, now_ms)
         self._open.pings.append((session, token))
 
-    def forget(self, session: int) -> None:
-        """Drop the contacts and unanswered pings of a session whose connection has closed."""
-        for contact in (self._open, *self._sent.values()):
-            if contact.heard_ms.pop(session, None) is not None:
-                contact.pings = [ping for ping in contact.pings if ping[0] != session]
-
     def take(self, now_ms: int) -> Batch:
         """Return the next batch to send. An empty batch must be sent too, because its
         acknowledgement shows that this server is not cut off."""

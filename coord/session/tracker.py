@@ -161,11 +161,6 @@ class SessionTracker:
         assert gap_ms >= 0
         self._shift_ms += gap_ms
 
-    def deadline_ms(self, session: int) -> int | None:
-        """Return the session's deadline, or None if it is not tracked."""
-        row = self._rows.get(session)
-        return None if row is None else row.deadline_ms + self._shift_ms
-
     def deadlines(self) -> Iterator[tuple[int, int]]:
         """Yield (session, deadline) for each tracked session."""
         for session, row in self._rows.items():

@@ -80,19 +80,6 @@ def test_a_leader_change_takes_all_back() -> None:
     assert beats.acknowledged(new.id) == ["one"]
 
 
-def test_forgotten_sessions() -> None:
-    """A connection that has gone is neither confirmed nor answered, wherever its heartbeat is."""
-    beats = HeartbeatBatch(0)
-    beats.ping(1, "sent", 10)
-    sent = beats.take(20)
-    beats.ping(1, "open", 30)
-    beats.heard(2, 30)
-    beats.forget(1)
-    beats.forget(99)
-    assert beats.acknowledged(sent.id) == []
-    assert beats.take(40).heard == [(2, 10)]
-
-
 def test_cut_off_after_half_the_grace() -> None:
     """A node is cut off half the grace after sending the last batch that was acknowledged."""
     beats = HeartbeatBatch(1_000)

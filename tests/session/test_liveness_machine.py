@@ -201,7 +201,6 @@ class LivenessMachine(RuleBasedStateMachine):
             del self.open[proposal.session]
             del self.ends_by_ms[proposal.session]
             self.leader.closed(proposal.session)
-            self.gateway.forget(proposal.session)
             held_ms = self.held_until_ms.get(proposal.session, 0)
             assert self.now_ms >= held_ms, "ended while its client may believe to hold"
 

@@ -66,7 +66,7 @@ def test_late_news_of_old_contact_changes_nothing() -> None:
     tracker.opened(1, 1, 1_000, 0)
     tracker.renew(1, 700)
     assert tracker.renew(1, 300)
-    assert tracker.deadline_ms(1) == 1_700
+    assert dict(tracker.deadlines()).get(1) == 1_700
 
 
 def test_unknown_sessions() -> None:
@@ -75,7 +75,7 @@ def test_unknown_sessions() -> None:
     assert not tracker.renew(1, 5)
     tracker.closed(1)
     tracker.requeue(1)
-    assert tracker.deadline_ms(1) is None
+    assert dict(tracker.deadlines()).get(1) is None
     assert len(tracker) == 0
 
 
@@ -122,7 +122,7 @@ def test_a_repeated_generation_does_not_undo_a_hand_out() -> None:
     tracker.overdue(1_000)
     tracker.opened(1, 2, 1_000, 1_100)
     assert tracker.is_handed_out(1)
-    assert tracker.deadline_ms(1) == 1_000
+    assert dict(tracker.deadlines()).get(1) == 1_000
 
 
 def test_generations_only_grow() -> None:
@@ -149,8 +149,8 @@ def test_shift_moves_every_deadline() -> None:
     tracker.opened(1, 1, 1_000, 0)
     tracker.shift(5_000)
     tracker.opened(2, 1, 1_000, 5_000)
-    assert tracker.deadline_ms(1) == 6_000
-    assert tracker.deadline_ms(2) == 6_000
+    assert dict(tracker.deadlines()).get(1) == 6_000
+    assert dict(tracker.deadlines()).get(2) == 6_000
     assert tracker.overdue(5_999) == []
     assert {item.session for item in tracker.overdue(6_000)} == {1, 2}
 
@@ -237,7 +237,7 @@ class TrackerMachine(RuleBasedStateMachine):
         """Sessions, deadlines and hand-outs are the model's."""
         assert len(self.tracker) == len(self.model)
         for session, (_, heard, timeout_ms, out) in self.model.items():
-            assert self.tracker.deadline_ms(session) == heard + timeout_ms
+            assert dict(self.tracker.deadlines()).get(session) == heard + timeout_ms
             assert self.tracker.is_handed_out(session) == out
 
 
