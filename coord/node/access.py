@@ -153,13 +153,15 @@ class NodeAccess:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Find, in steps, a ``before`` that gives the same ``history`` page without a search."""
+        """Return a ``before`` that selects the same page, but lets ``history`` find it quickly. The
+        search for that value yields to the event loop."""
         return self._node.admin.history_start(path, before, who)
 
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-        """A znode's changes visible to ``who``, and the next ``before`` (0 at the end)."""
+        """A page of a znode's changes, and the ``before`` of the next page (0 after the last). Only
+        changes that ``who`` may read are included."""
         return self._node.admin.history(path, before, limit, who)
 
     def walk(
@@ -170,7 +172,8 @@ class NodeAccess:
         visit: Callable[[str, bytes], Generator[None, None, bool]],
         skip: Callable[[str], bool],
     ) -> Generator[None, None, str | None]:
-        """A page of a ``SubtreeWalk``, whose ``visit`` gets a path and a packed Stat."""
+        """Call ``visit(path, packed Stat)`` for the subtree's znodes that follow ``after``, until
+        it returns True. Returns the ``after`` with which to continue, or None at the end."""
         after = cursor_of({"after": after}, path)
         roots = yield from roots_of(lambda: self.reader, path, who)
         walk = SubtreeWalk(lambda: self.reader, roots, who, _WALKED_AT_ONCE, skip)
@@ -199,7 +202,8 @@ class NodeAccess:
         return self._node.store.machine.sessions.rows
 
     def sessions_ended(self, within_ms: int, limit: int, before: int = 0) -> list[int]:
-        """Recently ended sessions, newest first. The list continues after ``before``, unless 0."""
+        """Recently ended sessions, newest first. To get the next page, pass the last session of
+        this one as ``before``."""
         machine = self._node.store.machine
         return machine.ended_since(machine.log_ms - within_ms, limit, before)
 

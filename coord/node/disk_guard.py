@@ -36,7 +36,7 @@ class DiskGuard:
             )
 
     def on_apply_stalled(self) -> None:
-        """Transfer leadership and disconnect clients, whose writes and new sessions need apply."""
+        """Transfer leadership and disconnect clients, because this server cannot apply the log."""
         self.apply_stalls += 1
         self._driver.hand_over()
         self._gateway.end_all("draining", "this server cannot write its tree; reconnect to another")

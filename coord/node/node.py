@@ -55,8 +55,8 @@ if TYPE_CHECKING:
 
 HOUSEKEEPING_MS: Final = 1_000
 MAKE_ROOM_MS: Final = 3_000
-"""The interval between drops of history on a full disk. It is longer than the delay of the tree
-flush that frees the dropped pages."""
+"""The interval at which old history is dropped while disks are full. A drop frees space only at the
+next flush of the tree, so the interval is longer than the wait for that flush."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
 """The interval between batches of expired znodes while more remain to be deleted."""
@@ -207,11 +207,11 @@ class Node:
         self.driver.wake()
 
     def _on_ticks(self, count: int) -> None:
-        for _ in range(count):  # The store checks free space after a number of these calls.
+        for _ in range(count):  # The store counts calls to decide when to measure the disk.
             self.gateway.window.check_space()
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
-            self.driver.wake()  # A dropped round waits for a tick, so that retries do not spin.
+            self.driver.wake()  # Dropped reads are retried only at a tick, to avoid a busy loop.
         self._periodic.advance(count)
 
     def _on_timer(self, slept: int, late_ms: int) -> int:
@@ -251,8 +251,8 @@ class Node:
     # --- GatewayEvents --------------------------------------------------------------------------
 
     def on_requests(self) -> None:
-        """Resume regular ticks, which measure the loop's lag. Requests are dated by the last tick,
-        so that time is refreshed too, in case the timer was sleeping."""
+        """Resume the ticks that an idle server skips, because they measure the event loop's lag.
+        Also refresh the cached time that is recorded as the arrival time of requests."""
         if not self.ticker.is_roused:
             self.liveness.read_clock()
             self.ticker.rouse()
@@ -269,7 +269,7 @@ class Node:
     # --- DriverEvents ---------------------------------------------------------------------------
 
     def on_flush(self) -> None:
-        """Pass the queued commands and the wanted read round to Raft."""
+        """Pass on the queued commands, and request a read index if any reads wait for one."""
         if self.forwarder.commands:
             self.forwarder.flush()
         if self.rounds.is_wanted:
@@ -301,17 +301,17 @@ class Node:
         self.disk_guard.on_apply_stalled()
 
     def on_quorum(self, read_id: int) -> None:
-        """Acknowledge the session heartbeats that waited for the rounds up to ``read_id``."""
+        """Acknowledge the session heartbeats that waited for a majority to confirm this leader."""
         self.liveness.expiry.on_round_confirmed(read_id)
 
     def on_reads_confirmed(self, read_id: int) -> None:
-        """Serve the reads that waited for the rounds up to ``read_id``."""
+        """Serve the reads that waited for the ReadIndex requests up to ``read_id``."""
         self.rounds.confirm(read_id)
         self.gateway.dispatcher.serve_readers()
         self.rounds.run_callbacks()
 
     def on_reads_dropped(self) -> None:
-        """Start a new read round for all waiting reads."""
+        """Request a new read index for all waiting reads."""
         self.rounds.retry()
 
     def on_leadership(self, term: Term, leader: NodeId) -> None:

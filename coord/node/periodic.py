@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 UPKEEP_MS: Final = 100
-"""An idle server runs its tasks at multiples of this, whatever their intervals."""
+"""An idle server wakes at multiples of this to run the tasks that have become due."""
 
 
 class PeriodicTasks:
@@ -28,7 +28,7 @@ class PeriodicTasks:
         self._now_ms += ticks * TICK_MS
 
     def align(self) -> None:
-        """Skip ahead, so that the next multiple of UPKEEP_MS is a whole interval away."""
+        """Advance the time to a multiple of UPKEEP_MS, so that the next is UPKEEP_MS from now."""
         self._now_ms += -self._now_ms % UPKEEP_MS
 
     def ticks_to_upkeep(self) -> int:

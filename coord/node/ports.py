@@ -60,7 +60,7 @@ class Host(Protocol):
         ...
 
     def on_new_leader(self) -> None:
-        """An entry was added to the node's history of leaders."""
+        """The node has added a leader to its list of recent leaders."""
         ...
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
@@ -88,7 +88,8 @@ class PeerHandler(Protocol):
         ...
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """A peer was admitted, or its hello or standing changed. Calls may repeat."""
+        """A peer was admitted, sent a new hello (handshake message), or became or ceased to be a
+        member. Calls may repeat."""
         ...
 
     def on_link_lost(self, peer: NodeId) -> None:
@@ -112,7 +113,7 @@ class Transport(Protocol):
         ...
 
     def settled(self) -> None:
-        """Announce that a committed membership lists this server, which clears ``Hello.empty``."""
+        """Tell the peers that a committed membership lists this server (see ``Hello.empty``)."""
         ...
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
@@ -127,8 +128,8 @@ class Transport(Protocol):
 class Codec(Protocol):
     """Encodes replies and events for one connection. ``coord.protocol`` has the implementations.
 
-    ``xid`` is the number that the codec's ``feed`` returned with the request. It may contain more
-    than the client's own request number.
+    ``xid`` is the number that the codec's ``feed`` returned with the request. The codec may pack
+    other information into it besides the client's request number.
     """
 
     is_zookeeper: ClassVar[bool]
@@ -159,7 +160,7 @@ class Codec(Protocol):
         ...
 
     def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
-        """Encode the ``changes`` argument of ``events``. An empty sequence gives a bookmark."""
+        """Encode changes, to be passed to the method ``events``. An empty list gives a bookmark."""
         ...
 
     def events(

@@ -39,8 +39,8 @@ class Priority(IntEnum):
     """Heartbeat replies, TLS handshakes and other work that keeps clients connected. The exclusive
     job of ``run_alone`` runs here too."""
     FOREGROUND = 1
-    """Requests that arrived after the slice for arriving requests had ended. Each job gets one step
-    and then moves to BACKGROUND, so that short requests do not wait for long ones."""
+    """Requests that could not be served on arrival, because the time for that was used up. Each job
+    gets one step and then moves to BACKGROUND, so that short requests do not wait for long ones."""
     BACKGROUND = 2
     """Long requests, which take turns."""
     APPLY = 3
@@ -50,8 +50,8 @@ class Priority(IntEnum):
 END_SLICE: Final = 0
 INLINE_MS: Final = 3
 SLICES_MS: Final[tuple[int, ...]] = (2, 3, 1, 3)
-"""The length of each priority's slice. A lone job still gets all the time, because the loop does
-not idle between iterations."""
+"""The length of each priority's slice. A job without competitors still gets all the time, because
+the loop does not idle between iterations."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -116,8 +116,8 @@ class Scheduler:
         self.add(self._alone(job), describe, Priority.CONTROL)
 
     def take_over_slice(self) -> None:
-        """Start a background slice for the calling asyncio task. A job must have woken the task and
-        given up its own slice with END_SLICE."""
+        """Start a background slice for the calling asyncio task. To wait for its turn, the task
+        must first queue a job that wakes it and then yields END_SLICE."""
         self._deadline_ms = self._stopwatch() + SLICES_MS[Priority.BACKGROUND]
         self._request_turn()
 

@@ -1,7 +1,7 @@
 """Generates Raft ticks and detects stalls of the event loop.
 
-The timer sleeps through ticks in which nothing is due. They are counted before the next input, so
-Raft dates that input as if every tick had come on time.
+The timer sleeps through ticks in which nothing is due. The skipped ticks are delivered before the
+next input, so Raft's tick count is then the same as if none had been skipped.
 
 A process that was suspended, swapped out or migrated resumes with stale state. The stall must be
 handled before any queued input, so ``check`` runs before each tick and before received bytes are
@@ -22,8 +22,8 @@ BURST_TICKS_MAX: Final = 5
 """The most ticks delivered at once when the loop is late. The rest are dropped, so that a busy
 server does not start an election because of its own delay."""
 LOOKS_PER_STALL_MIN: Final = 8
-"""The timer sleeps for at most ``stall_ms`` divided by this. A measured gap includes the sleep, so
-sleeps must be short compared with a stall."""
+"""The timer sleeps for at most ``stall_ms`` divided by this. A stall is detected from the time
+between two calls of ``check``, which includes the sleep, so sleeps must be much shorter."""
 
 
 class Ticker:

@@ -24,10 +24,11 @@ class RaftConfig:
     election_ticks_max: int = 40
     """Election timeouts are drawn uniformly from min..max, both included."""
     heartbeat_ticks: int = 5
-    """The heartbeat interval, at which lost entries, read rounds and probes are also retried."""
+    """The interval between heartbeats, and between retries of lost entries and reads."""
     failover_jitter_ticks: int = 1
-    """The exclusive bound on the random delay of a campaign after the link to the leader closes.
-    The default adds none, because the ticks of different servers are out of phase anyway."""
+    """After the link to the leader closes, a follower delays its campaign by a random number of
+    ticks below this. The default gives no delay, because the ticks of different servers are out of
+    phase anyway."""
     stuck_commit_ticks: int = 100
     """A leader with pending entries steps down if its commit index or disk stalls this long."""
 

@@ -122,7 +122,8 @@ def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
         if raft.is_sticky:
             return
         if _goes_first(raft, message):
-            # Ask again, because the sender may have ignored the request while it had a leader.
+            # Ask again, because the sender may have ignored this server's request while it still
+            # had a leader.
             _ask(raft, message.frm)
             return
         _make_way(raft)
@@ -229,7 +230,8 @@ def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
 def _was_silent(raft: Raft) -> bool:
     """Whether the leader has been silent for at least the shortest election timeout.
 
-    Its next messages may have been delayed by a partition for longer than a transfer lasts.
+    If so, a partition may have delayed its next messages, and a TimeoutNow among them may belong to
+    a transfer that the leader has since abandoned.
     """
     return raft.now - raft.leader_heard >= raft.config.election_ticks_min
 

@@ -78,7 +78,7 @@ class Electorate:
 def recover(log: RaftLog, storage: Storage) -> list[Electorate]:
     """The configuration at the applied index and every later one in the log, oldest first.
 
-    The newest is in force. The earlier ones are needed because it may still be truncated.
+    The newest is in force. The earlier ones are needed in case a truncation removes its entry.
     """
     _, newest, marker = storage.initial_state()
     found = _scan(storage, Index(log.applied + 1), log.last)

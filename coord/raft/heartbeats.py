@@ -39,7 +39,7 @@ def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index
 
 
 def broadcast_heartbeats(raft: Raft) -> None:
-    """Send every member a new round, whose answers also confirm earlier reads and changes."""
+    """Start a heartbeat round, whose answers also confirm pending reads and membership changes."""
     raft.reads.round += 1
     for progress in raft.progress.values():
         send_heartbeat(raft, progress, raft.reads.round, progress.match)
@@ -48,9 +48,9 @@ def broadcast_heartbeats(raft: Raft) -> None:
 def announce_commit(raft: Raft, progress: Progress) -> None:
     """Send a follower the commit index if it is new to that follower. No response is requested.
 
-    If the follower's clients are waiting, the leader does not wait for it to acknowledge the
-    entries first. They were sent ahead of this message, the follower checks the term, and it
-    applies them only when they are on its own disk.
+    If the follower's clients are waiting for a commit, the index may cover entries that the
+    follower has not acknowledged yet. That is safe, because the follower checks the term of the
+    entry at that index, and applies entries only when they are on its own disk.
     """
     sent, known = progress.commit_sent, progress.match
     if progress.id in raft.awaiting and progress.state is ProgressState.REPLICATE:

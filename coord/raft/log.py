@@ -71,7 +71,7 @@ class RaftLog:
         require(start <= last, "applied-within-durable", f"applied {start}, durable {last}")
 
     def term(self, index: Index) -> Term | None:
-        """Term of an entry or of the marker before the first; None if not in the log."""
+        """The term at ``index``, or None unless ``first - 1 ≤ index ≤ last``."""
         if index == self.last:
             return self.last_term
         if index >= self.tail.first:
@@ -133,7 +133,7 @@ class RaftLog:
         return (term, index) >= (self.last_term, self.last)
 
     def find_at_most(self, index: Index, term: Term) -> Index:
-        """The last index ≤ ``index`` whose term is ≤ ``term``, or the marker's if there is none.
+        """The last index ≤ ``index`` whose term is ≤ ``term``, or ``first - 1`` if there is none.
 
         Terms never decrease along the log, which allows a binary search.
         """

@@ -59,7 +59,10 @@ class RaftRefusal(Exception):  # noqa: N818 (a refusal is an answer, not an erro
 
 
 def propose(raft: Raft, membership: Membership) -> MembershipChange:
-    """Leader: check a change and start the heartbeat round that confirms it. Raises RaftRefusal."""
+    """Leader: check a change and send heartbeats to see which voters are up.
+
+    Raises RaftRefusal.
+    """
     if not raft.is_leader:
         raise RaftRefusal("not_leader")
     if raft.transferee:

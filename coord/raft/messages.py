@@ -108,7 +108,8 @@ class AppendEntries(Message):
 class AppendAccepted(Message):
     """The sender's log is durable and equal to the leader's up to ``match``.
 
-    The leader sends this message too, so that a follower can commit by counting.
+    The leader sends this message too, to report its own durable index. A follower that forms a
+    majority with the leader can then commit the entries that both have on disk.
     """
 
     match: Index

@@ -107,7 +107,7 @@ class RaftNode:
         step.tick(self._raft)
 
     def ticks_to_deadline(self) -> int:
-        """The number of ticks until the first one that may cause an action.
+        """The number of ticks until one of Raft's timers may expire.
 
         Earlier ticks only advance counters, so the driver may defer them until the next input. Ask
         again after ``link_lost``, a read or a change of leader.
@@ -129,7 +129,7 @@ class RaftNode:
         return proposals.propose(self._raft, payloads)
 
     def propose_membership(self, membership_wanted: Membership) -> MembershipChange:
-        """Leader: request a change of configuration, joint if voters differ.
+        """Leader: request a change of configuration. A change of voters uses joint consensus.
 
         The change is appended once a majority of its voters has answered a new heartbeat. A later
         ``step`` or ``tick`` records the outcome in the result: the index of the first entry, or the

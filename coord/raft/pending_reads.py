@@ -46,14 +46,14 @@ class Reads:
         self.local: list[int] = []
         """Not in a round yet (leader), or not forwarded yet (follower)."""
         self.remote: list[tuple[NodeId, int]] = []
-        """Leader: (follower, context) not in a round yet."""
+        """Leader: the ``ReadRequest``s that are not in a round yet, as (follower, context)."""
         self.rounds: deque[Round] = deque()
         """Leader: rounds not confirmed, oldest first."""
         self.round = 0
         """The number of the newest heartbeat round. It restarts with the process, which is safe
         because answers carry their term and a server never leads the same term twice."""
         self.forwarded: dict[int, Forwarded] = {}
-        """Follower: batches by context."""
+        """Follower: the batches sent to the leader, by the number in ``ReadRequest.context``."""
         self.context = jitter(_CONTEXT_SPACE)
         self.states: list[ReadState] = []
         self.dropped: list[int] = []

@@ -68,7 +68,7 @@ class Progress:
         self.inflight_bytes = 0
         self.commit_sent = Index(0)
         """The commit index that the follower can reach from the messages sent so far, either
-        because they carry it or because they let the follower commit by counting."""
+        because they carry it or because they report that the leader has those entries on disk."""
         self.last_heard = now
         """The tick of the follower's last message. A new Progress starts out as active."""
         self.read_round = 0
@@ -80,7 +80,7 @@ class Progress:
         self.snapshot_is_sending = False
         """Whether the last message carried data, as opposed to asking for the offset."""
         self.snapshot_whole = False
-        """Whether the last message reached the end of the file."""
+        """Whether the last chunk sent ended at the end of the snapshot file."""
         self.snapshot_refused = False
         """Whether the follower has reported that it cannot use the file."""
         self.snapshot_silence = 0

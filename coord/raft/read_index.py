@@ -75,8 +75,9 @@ def _open_round(raft: Raft) -> None:
 def _read_index(raft: Raft) -> Index:
     """The highest index that any server may have committed in this term.
 
-    A follower that commits by counting can answer a client before the leader's commit index
-    advances. A later read must see that write, so the commit index alone is not enough.
+    A follower that forms a majority with the leader commits the entries that both have on disk, and
+    can answer a client before the leader's commit index advances. A later read must see that write,
+    so the commit index alone is not enough.
     """
     return max(raft.log.commit, raft.reported_durable)
 

@@ -144,9 +144,9 @@ def _is_up_to_date(raft: Raft, progress: Progress) -> bool:
 def on_append_rejected(raft: Raft, message: AppendRejected) -> None:
     """Move the follower's next index back to where the two logs may match (Raft §5.3).
 
-    The hint is the follower's last entry, at or before the rejected index, whose term does not
-    exceed the leader's term at that index. The leader in turn skips its own entries whose terms
-    exceed the hint's. Each round trip thus skips whole terms instead of a single entry.
+    The rejection's hint is the follower's last entry, at or before the rejected index, whose term
+    does not exceed the leader's term at that index. The leader in turn skips its own entries whose
+    terms exceed the hint's. Each round trip thus skips whole terms instead of a single entry.
     """
     progress = progress_of(raft, message)
     if progress is None or progress.state is ProgressState.SNAPSHOT:

@@ -78,7 +78,7 @@ class AppendBatch:
 
 @dataclass(slots=True)
 class MembershipChange:
-    """A change that the leader appends once a majority of its voters has answered a heartbeat."""
+    """A change that is appended once a majority of the new voters has answered a heartbeat."""
 
     membership: Membership
     round: int
@@ -150,7 +150,7 @@ class Raft:
         self.election_timeout = 0
         self.heartbeat_elapsed = 0
         self.leader_link_lost = False
-        """Whether the link to the leader has closed, which ends this follower's stickiness."""
+        """Whether the link to the leader has closed, which lets this follower vote at once."""
         self.failover_ticks = 0
         """The ticks until an early campaign after losing the link to the leader, or 0 for none."""
         self.failover_used: tuple[NodeId, Term] = (NO_NODE, Term(0))

@@ -122,7 +122,7 @@ def tick(raft: Raft) -> None:
 
 
 def ticks_to_deadline(raft: Raft) -> int:
-    """The number of ticks until one may act. For simplicity, uncommon states ask for every tick."""
+    """The number of ticks until a timer may expire. For simplicity, it is 1 in uncommon states."""
     config = raft.config
     if not raft.is_leader:
         if raft.leader == NO_NODE or raft.failover_ticks or raft.reads.forwarded:

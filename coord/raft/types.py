@@ -94,7 +94,8 @@ class Member:
     publish_client: bool = True
     """Whether /zookeeper/config may list client addresses."""
     election_port: int = 0
-    """From the reconfig request that added a server which has not started yet; only displayed."""
+    """ZooKeeper's election port, if a reconfig request added this server before it started. It is
+    only displayed."""
 
 
 @dataclass(frozen=True, slots=True)

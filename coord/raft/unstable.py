@@ -16,7 +16,7 @@ _SLICE_OVERHEAD = 256
 
 
 def size_of(payloads: list[bytes]) -> int:
-    """The approximate memory use of a slice. The overheads make limits hold for tiny entries."""
+    """The approximate memory use of a slice. With the overheads, tiny entries count too."""
     return sum(map(len, payloads)) + _ENTRY_OVERHEAD * len(payloads) + _SLICE_OVERHEAD
 
 

@@ -29,8 +29,8 @@ _KINDS: Final = {int(kind): kind for kind in EntryKind}
 _BYTES_MAX: Final = 2**31
 _INT_MAX: Final = 2**64
 _USUAL_MAX: Final = 2**60
-"""The bound for the fast path of validation. Smaller integers fit a machine word, which compiled
-code compares cheaply. Only random identifiers are larger."""
+"""Integers below this are validated without a function call. They fit a machine word, which
+compiled code compares cheaply. Only random identifiers are larger."""
 
 
 def to_wire(message: Message) -> tuple[Any, ...]:

@@ -32,18 +32,22 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 APPLY_ENTRIES_MAX: int = 4_096
-"""Not Final, because mypyc would inline the value and the simulator sets smaller ones."""
+"""Limits the entries that are applied as one batch. Not Final, because mypyc would inline the value
+and the simulator sets smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
-"""Limits the commands of a batch, which is published in one step. A larger command goes alone."""
+"""Limits the size of the commands in a batch, because its results become visible in one
+uninterrupted step. A larger command is applied alone."""
 APPLY_CHANGES_MAX: Final = 1_000
 """Limits a batch by its changes too, since a short command that ends a session can make 10,000."""
 FLUSHED_BYTES_MAX: Final = 256 * KIB
-"""The most that is flushed in a single step. More would delay the event loop."""
+"""With at most this many unflushed bytes, ``when_flushed`` leaves the flush to its callback.
+Flushing more without interruption would delay the event loop."""
 FLUSH_POLL_MS: Final = 2
 """How often an otherwise idle loop checks on a flush that runs on a thread."""
 APPLY_RETRY_MS: Final = 200
 APPLY_FAILURES_TO_LEAVE: Final = 10
-"""After 2 s of failed applies a leader hands over."""
+"""After this many consecutive failures to apply (2 s), the server disconnects its clients and, if
+it is the leader, transfers leadership."""
 APPLY_FAILURES_TO_END: Final = 150
 """After 30 s of failed applies with free disk space, the server stops, to rebuild its tree."""
 
@@ -112,12 +116,12 @@ class Applier:
         self.is_due = True
 
     def wake(self) -> None:
-        """Continue after a pause, or with a flush of the tree that the caller has begun."""
+        """Schedule ``run``, to resume applying or to advance a flush of the tree that has begun."""
         self.is_due = True
         self._wake_driver()
 
     def add_reads(self, states: list[ReadState]) -> None:
-        """Confirm each read round as soon as its index has been applied."""
+        """Report each read to ``on_reads_confirmed`` once its read index has been applied."""
         self._reads.extend((state.read_id, state.index) for state in states)
         self._events.on_quorum(max(state.read_id for state in states))
         self._confirm_reads()
@@ -127,8 +131,8 @@ class Applier:
         self._reads.clear()
 
     def when_flushed(self, then: Callable[[], None]) -> None:
-        """Flush what has been applied so far, in steps, and then call ``then``. It is also called
-        if the flush fails, and at once if so little is unflushed that one step is enough."""
+        """Flush the applied changes in steps, and call ``then`` when the flush ends or fails. If
+        little is unflushed, call ``then`` at once, without flushing."""
         machine = self._store.machine
         if self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
             then()

@@ -140,7 +140,7 @@ class Driver:
         }
 
     def read_index(self, read_id: int) -> bool:
-        """Start a linearizable read round. Returns False if no leader is known.
+        """Request a read index for linearizable reads. Returns False if no leader is known.
 
         This does not wake the driver. Call it from ``on_flush``, so that the same flush sends it.
         """
@@ -292,8 +292,8 @@ class Driver:
         released = [waiting.popleft()]
         while waiting and not waiting[0].needs_sync:
             released.append(waiting.popleft())
-        # Raft is told first, because that can advance the commit index, which decides whether the
-        # outbox defers an acknowledgement.
+        # Call ``persisted`` before queueing the messages. It can advance the commit index, and the
+        # outbox defers acknowledgements of entries that are already committed.
         self.raft.persisted(released[-1].seq)
         for ready in released:
             if ready.messages_after:

@@ -13,7 +13,7 @@ class DriverEvents(Protocol):
     """Implemented by ``Node``."""
 
     def on_flush(self) -> None:
-        """The driver begins a flush. Pass it the queued commands and read rounds."""
+        """The driver is about to process its queued input. Pass it the new commands and reads."""
 
     def on_membership(self) -> None:
         """The log has a new configuration, or a truncation has restored an earlier one."""
@@ -25,20 +25,21 @@ class DriverEvents(Protocol):
         """A batch was applied to the tree. Called once per batch, in order."""
 
     def holds_apply(self) -> bool:
-        """Whether apply must wait for watch events. Wake the applier when that ends."""
+        """Whether applying must pause until earlier watch events have been matched or sent. Call
+        ``Applier.wake`` when the pause ends."""
         ...
 
     def on_apply_stalled(self) -> None:
         """The tree could not be written for a while."""
 
     def on_quorum(self, read_id: int) -> None:
-        """A majority has answered the rounds up to ``read_id``, whose index may be unapplied."""
+        """Raft has confirmed the reads up to ``read_id``. Their index may not be applied yet."""
 
     def on_reads_confirmed(self, read_id: int) -> None:
-        """Rounds up to ``read_id`` may be served from the applied state."""
+        """The reads up to ``read_id`` may be served, because their index has been applied."""
 
     def on_reads_dropped(self) -> None:
-        """Raft has dropped unconfirmed read rounds. Start new ones."""
+        """Raft has dropped unconfirmed reads. Request a read index for them again."""
 
     def on_leadership(self, term: Term, leader: NodeId) -> None:
         """The term or the known leader has changed. ``leader`` is NO_NODE if none is known."""

@@ -4,9 +4,10 @@ The level is replicated; it gates entry types, results and layouts that an older
 understand, so that a mixed cluster never writes one (guarantee 11 in docs/guide/guarantees.md). It
 is never lowered: before the level is raised, every member can be replaced by the older version.
 
-A member with ``upgrade.hold`` says so in its hello, and the level then rises only on an operator's
-request. A leader needs the hello of every member anyway, so one such member is enough. The hold is
-not replicated, because the older version would have to understand that entry.
+A member with the setting ``upgrade.hold`` says so in its hello (handshake message), and the level
+then rises only on an operator's request. A leader raises the level only after it has every member's
+hello, so the setting is needed on only one member. The hold is not replicated, because the older
+version would have to understand that entry.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class FeatureLevels:
         self._announced[peer, hello["incarnation"]] = support
 
     def upkeep(self) -> None:
-        """Answer finished requests and, on the leader, raise the level. Called periodically."""
+        """Answer waiting ``finalize`` calls and, as leader, raise the level. Runs periodically."""
         current = self._store.machine.feature_level
         self._on_level(current)
         if current >= self._own.level:
@@ -93,7 +94,7 @@ class FeatureLevels:
                 )
 
     def pending(self) -> dict[str, Any] | None:
-        """The step to this version's level as ``status`` shows it, or None if there is none."""
+        """The pending upgrade to this version's feature level, for ``coord status``, or None."""
         current, level = self._store.machine.feature_level, self._own.level
         if not 0 < current < level:
             return None
@@ -113,7 +114,7 @@ class FeatureLevels:
             raise MembershipError(f"cannot finalize the upgrade: upgrade server {node} first")
 
     def finalize(self, done: Callable[[list[Any] | CoordError], None]) -> None:
-        """On the leader, raise the level despite a hold, and give it to ``done`` once it applies.
+        """On the leader, raise the level despite a hold, and then pass the new level to ``done``.
 
         Raises MembershipError or NotLeaderError.
         """

@@ -25,10 +25,11 @@ LOST_BYTES: Final = 512 * 1024
 """The wait before a resend grows by PROGRESS_CHECK_MS per LOST_BYTES of unapplied commands. On a
 slow link they may still be in transit, and a second copy would only add to the delay."""
 BACKLOG_BYTES: Final = 8 * 1024 * 1024
-"""Half of what a peer link queues before it drops messages."""
+"""With more unapplied bytes than this, a resend after dropped messages waits for the link to drain.
+It is half of a peer link's queue limit."""
 FORWARD_BYTES_MAX: Final = 256 * 1024
-"""The limit on one message, unless a single command is larger. The leader counts each message as
-contact with its sender, so no message should take long to arrive."""
+"""The limit on one message, unless a single command is larger. The leader sees that the sender is
+alive only when a whole message has arrived, so no message should take long to transmit."""
 
 
 class Forwarder:

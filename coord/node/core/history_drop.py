@@ -1,4 +1,4 @@
-"""Drops old history ahead of its limits: for an operator, or to make room on full disks."""
+"""Drops history before its retention ends, on an operator's request or to free disk space."""
 
 from __future__ import annotations
 
@@ -93,8 +93,9 @@ class HistoryDropper:
             self._propose(max([each.through for each in self._drops]))
 
     def _propose(self, through: int) -> None:
-        # Only complete journal blocks can be dropped. Extra copies of the command fill the block
-        # that contains ``through``.
+        # The journal stores a fixed range of revisions in each block, and only complete blocks can
+        # be dropped. Extra copies of the command use up the revisions that remain in the block that
+        # contains ``through``.
         missing = block_end(block_of(through)) - self._store.machine.applied_index
         for _ in range(1 + max(0, missing)):
             self._forwarder.forward(commands.drop_history(through))

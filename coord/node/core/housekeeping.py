@@ -22,11 +22,12 @@ if TYPE_CHECKING:
 REAP_BATCH: Final = 128
 """The most znodes that are deleted at a time. The next batch follows two ticks later."""
 UNFLUSHED_CHECKS_MAX: Final = 60
-"""Under a light load, the tree is flushed after this many checks, which run once a second."""
+"""The tree is flushed once changes have stayed unflushed for this many calls of ``check``, which
+runs once a second."""
 
 
 class Housekeeping:
-    """Periodic maintenance. Every server snapshots and compacts, but only the leader reaps."""
+    """Periodic maintenance. Every server snapshots and compacts. Only the leader deletes znodes."""
 
     def __init__(self, driver: Driver, store: MemberStore, log_writer: LogWriter) -> None:
         self._driver = driver
@@ -47,8 +48,8 @@ class Housekeeping:
         self.last_error: str | None = None
 
     def check(self) -> None:
-        """Flush the tree if writes have stopped or have waited long. Take a snapshot if the log
-        has outgrown the last one."""
+        """Flush the tree if writes have stopped or changes have long been unflushed. Take a
+        snapshot if the log has outgrown the last one."""
         machine = self._store.machine
         self._store.size_write_buffer()
         is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
@@ -89,7 +90,7 @@ class Housekeeping:
                 self.last_error = None
                 self._driver.raft.snapshot_available()
                 self.compact_log()
-            # Raft may have the snapshot to send, or the applier a failed flush to retry.
+            # Raft may now need to send the snapshot, and the applier to retry a failed flush.
             self._driver.applier.wake()
             on_done(outcome)
 

@@ -1,6 +1,7 @@
 """Finds the lock paths that a recipe created and that are no longer in use.
 
-The leader deletes them with ordinary conditional transactions, which every release can apply.
+A lock path is the parent znode of a lock's contenders. Its data, the mark, identifies it as a lock.
+The leader deletes unused paths with ordinary conditional transactions, which any release can apply.
 A 0.1.0 client fails if its lock path vanishes, so the paths that it uses are kept or restored.
 """
 
@@ -30,11 +31,14 @@ SCAN_BATCH: Final = 500
 BATCH_ACL_BYTES: Final = 4 * STEP_BYTES
 """A batch ends once the long ACLs that it has examined add up to this size."""
 ACL_BYTES_MAX: Final = 8 * STEP_BYTES
-"""A path with a longer ACL is kept, because deleting or restoring it copies the ACL in one step."""
+"""A path with a longer ACL is never deleted, because deleting or restoring it would block the event
+loop while the ACL is copied."""
 _RESTORED_DEPTH_MAX: Final = 16
-"""The parents of a nested lock are restored too. This bounds the commands for one request."""
+"""The most paths that are restored for one lock request: its lock path, and any ancestors that are
+lock paths too."""
 _DELETION_RECORDS_MAX: Final = 2
-"""Deleting a lock path makes two changes, so a row with more records is something else."""
+"""Deleting a lock path makes two changes, so a journal row with more change records than this
+belongs to some other write."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 

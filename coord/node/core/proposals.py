@@ -10,7 +10,7 @@ PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
 PROPOSAL_BYTES_MAX: Final = 7 * NODE_BYTES_IN_FLIGHT_MAX
 """Past either limit, new commands are dropped and their gateways send them again."""
 PROPOSAL_BATCH_BYTES_MAX: Final = 3 * MIB // 2
-"""The limit on one batch, which the driver's flush copies for the log and for each peer."""
+"""The limit on one proposed batch, which the event loop copies for the log and for each peer."""
 
 
 class Proposals:

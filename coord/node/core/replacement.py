@@ -7,8 +7,9 @@ incarnation as a joining learner, and Raft promotes it once it has caught up
 
 If the same incarnation advertises different addresses, only its addresses are updated.
 
-An observer is a learner that nothing but a request promotes. An empty server that asks for this
-role in its hello is added without an operator's request, because it cannot affect the quorum.
+An observer is a learner that is never promoted automatically. An empty server that asks for this
+role in its hello (handshake message) is added without an operator's request, because it cannot
+affect the quorum.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ AWAITED: Final = Incarnation(0)
 ADDRESS_CHARS_MAX: Final = 260
 """The longest host name and a port."""
 MEMBERSHIP_BYTES_MAX: Final = (HELLO_BYTES_MAX - 4_096) // 2
-"""Every hello carries the membership, and a joint one lists the voters twice."""
+"""The limit on an encoded membership. It must fit in a hello even during joint consensus, when the
+voters are listed twice."""
 
 
 class Addresses(NamedTuple):
@@ -261,8 +263,8 @@ class MembershipManager:
     def _placeholder(self, node: int, addresses: Addresses | None) -> Member:
         """The member for a server that has not started yet.
 
-        A wildcard address is refused if the feature level cannot store the election port, because
-        /zookeeper/config would then be empty.
+        A wildcard address is refused below PUBLISHING_LEVEL, where a member with such an address
+        would leave /zookeeper/config empty.
         """
         member = self._at_level(_awaited(node, addresses))
         if not member.election_port and not (can_dial(member.peer) and can_dial(member.client)):
@@ -293,7 +295,8 @@ class MembershipManager:
         """Answer the requests that Raft has decided.
 
         Call this before a new configuration is sent to the followers. A leader that removes itself
-        steps down when that commits, and the server that forwarded the request then stops waiting.
+        steps down when the removal commits, and the server that forwarded the request then stops
+        waiting, so a later answer would be lost.
         """
         while self._requests and not self._requests[0][0].is_pending:
             change, done = self._requests.pop(0)

@@ -72,8 +72,9 @@ class SpaceTracker:
 
     @property
     def fits_without_history(self) -> bool:
-        """Whether this server would accept writes after its history was dropped. False while it
-        only waits for a smaller snapshot, because a further drop would be needless."""
+        """Whether this server would accept writes after its history was dropped. False if replacing
+        its snapshot with a smaller one will already free enough space, so that no more history is
+        dropped."""
         space = self._store.space
         if space.reason and space.would_allow_writes_without(0):
             return False
@@ -102,7 +103,8 @@ class SpaceTracker:
         minority.
 
         A new leader has no reports yet. It assumes its predecessor's result for the servers that
-        have not reported, or a full cluster would accept writes after every election.
+        have not reported. Otherwise a cluster with full disks would accept writes after every
+        election.
         """
         return self._is_enough(if_silent=self.cluster_has_space)
 

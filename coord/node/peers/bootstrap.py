@@ -4,11 +4,12 @@ A cluster is bootstrapped only when all initial members are reachable and empty.
 already belongs to a cluster prevents a second bootstrap. Otherwise, wiped servers could form a new,
 empty cluster beside the existing one, and both would accept writes and grant the same locks.
 
-Each initial member decides independently from the others' hellos, and all reach the same result:
-the first membership is the configured one plus each member's incarnation, and the cluster id is its
-hash. Bootstraps from different data directories therefore produce clusters that reject each other.
-An initial member that crashed before writing anything recognises the cluster when it returns with
-the same incarnation. Any other empty server waits for the leader to add it as a learner.
+Each initial member decides independently from the others' hellos (handshake messages), and all
+reach the same result: the first membership is the configured one plus each member's incarnation,
+and the cluster id is its hash. Bootstraps from different data directories therefore produce
+clusters that reject each other. An initial member that crashed before writing anything recognises
+the cluster when it returns with the same incarnation. Any other empty server waits for the leader
+to add it as a learner.
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored. Those servers dial the initial members, so an empty server listens for a discovery period
@@ -95,10 +96,10 @@ def decide(
 ) -> Decision:
     """Decide what an empty server does, given the hellos of its connected peers.
 
-    If a configured initial member belongs to a cluster, this server follows it at once. Any other
-    server of a cluster may be a leftover from a cluster that has lost its majority. It is followed
-    only after discovery, and only if its cluster can admit this server, but it always prevents a
-    bootstrap.
+    If a configured initial member belongs to a cluster, this server enters that cluster at once.
+    Any other server of a cluster may be a leftover from a cluster that has lost its majority. This
+    server joins that cluster only after discovery, and only if the cluster can admit it, but never
+    bootstraps once it has seen such a server.
 
     ``discovering`` means that some peers may not have had time to connect. ``veto`` is a reason why
     this server must not bootstrap.
@@ -262,7 +263,7 @@ class Bootstrapper:
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         heard = self._hellos[peer] = Hello(**hello)
         if heard.cluster_id and self._veto is None:
-            # The veto outlasts the link, so that stopping a survivor cannot trigger a bootstrap.
+            # The veto outlasts the link, so that stopping that peer cannot trigger a bootstrap.
             self._veto = _vetoed_by(heard)
         self._consider()
 

@@ -48,9 +48,10 @@ class Hello:
     has been replaced or removed, and is refused.
     """
     index: int = 0
-    """The sender's applied index. The membership reported with the higher one counts as newer."""
+    """The sender's applied index. Of two hellos, the one with the higher index is taken to have the
+    newer membership."""
     membership: Membership = field(default_factory=Membership)
-    """The newest membership that the sender knows. This is the first one until it is changed."""
+    """The newest membership that the sender knows. Until a change, it is the one from bootstrap."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). Empty while the server
     does not agree to a bootstrap, because peers of every release bootstrap only if all digests

@@ -28,7 +28,7 @@ from coord.raft.types import NO_NODE, NodeId
 from coord.tls.failures import HANDSHAKE_RECORD, TLS_NOT_ENABLED, TLS_REQUIRED, HandshakeError
 
 QUEUE_BYTES_MAX: Final = 16 * MIB
-"""The limit on unsent bytes per peer. Further batches are dropped, and Raft probes again."""
+"""The limit on unsent bytes per peer. Further batches are dropped, and their senders retry."""
 QUEUE_MESSAGES_MAX: Final = 8_192
 KEEPALIVE_S: Final = 1
 KEEPALIVE_PROBES: Final = 3

@@ -98,7 +98,7 @@ class PeerOutbox:
         self.gathered[peer].append(message)
 
     def _drop_earlier_round(self, peer: NodeId) -> None:
-        """Drop a queued read round, because the answer to a later round also confirms it."""
+        """Drop a queued heartbeat, because the answer to a later one confirms the same reads."""
         queued = self.gathered.get(peer)
         if queued and type(queued[-1]) is Heartbeat and queued[-1].read_round:
             queued.pop()

@@ -3,8 +3,8 @@
 The log defines the membership, but a lagging server may know only members that have since been
 replaced. Until its log catches up, it also accepts a newer membership from the hello of a peer in
 the same cluster, provided that it lists both servers. A joining server accepts its configured peers
-while it knows no membership, and the newest membership that any member reports, because the leader
-may not be among the configured peers.
+while it knows no membership. It also adopts the newest membership that any member reports, because
+the leader may not be among the configured peers.
 
 A member's address may change, so the server tries the advertised and the configured address as well
 as the one in the log.
@@ -71,7 +71,7 @@ class Roster:
         self._feature_level = 0
         """The cluster's feature level. Peers below it would apply the log differently."""
         self.invited: dict[NodeId, str] = {}
-        """A restored server's former peers, which are dialled although they are not members."""
+        """After a restore from backup, the former peers, which are dialled so that they rejoin."""
 
     def invite(self, peers: Mapping[NodeId, str]) -> None:
         """Dial these servers too, each until it becomes a member."""

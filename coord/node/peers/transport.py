@@ -1,8 +1,8 @@
 """Maintains the TCP links to other servers and sends message batches over them.
 
 One task per peer dials and reconnects; everything else runs in protocol callbacks. A batch that
-does not fit a slow peer's queue is dropped, and Raft recovers by probing. ``roster`` decides which
-peers are accepted and ``hello`` defines the handshake.
+does not fit a slow peer's queue is dropped, and Raft later resends what was lost. ``roster``
+decides which peers are accepted and ``hello`` defines the handshake.
 
 Without ``tls`` peers are not authenticated, which ``coord.app`` allows only on loopback or with an
 explicit flag.
@@ -123,7 +123,8 @@ class PeerTransport:
     must end the process.
 
     ``redial_ms_max`` limits the delay between dials of a peer that is down or invited. Such a peer
-    may start empty at any moment, and must be reached before its discovery period ends.
+    may start with an empty data directory at any moment. It waits only briefly to hear from an
+    existing cluster, and may then bootstrap a new one.
     """
 
     def __init__(
@@ -228,7 +229,7 @@ class PeerTransport:
             link.close("shutting down")
 
     def settled(self) -> None:
-        """Announce that a committed membership lists this server, which clears ``Hello.empty``."""
+        """Tell the peers that a committed membership lists this server (see ``Hello.empty``)."""
         self.introduce(replace(self._own, empty=False))
 
     def introduce(self, own: Hello) -> None:
