@@ -1,8 +1,9 @@
 """A server's persistent state: the Raft log, the tree built by applying it, and snapshots.
 
 The package stores entries and votes, applies committed commands, serves reads, and verifies and
-recovers its files. It knows nothing of the network. Apply takes its time from the entries, and
-background work reports through a ``post`` function that the caller supplies.
+recovers its files. It knows nothing of the network. The state machine reads timestamps from the
+entries instead of a clock. Background jobs return their results through a ``post`` function, which
+schedules a call on the server's event loop.
 
 ``MemberStore`` is the entry point. The same logic runs on LMDB files and on a simulated disk,
 through the key-value, tree storage and snapshot storage interfaces. Code shared by both must not

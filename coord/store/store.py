@@ -108,7 +108,8 @@ class MemberStore:
 
     @property
     def tree(self) -> WriteBehind:
-        """The tree's environment. Installing a snapshot replaces this object."""
+        """The key-value environment that holds the tree. Installing a snapshot replaces this
+        object."""
         return self._recovery.env
 
     @property
@@ -117,7 +118,7 @@ class MemberStore:
         return self._recovery.rebuilt_because
 
     def reader(self) -> TreeReader:
-        """Create a reader of the committed tree. It is valid until a snapshot is installed."""
+        """Create a reader of the tree. It is valid until a snapshot is installed."""
         return TreeReader(self._recovery.env)
 
     def is_empty(self) -> bool:
@@ -146,8 +147,9 @@ class MemberStore:
         return self.space.writes_allowed()
 
     def size_write_buffer(self) -> None:
-        """Shrink the write buffer while disk space is short. A flush needs free pages in addition
-        to those it replaces, so larger flushes grow the tree's file permanently."""
+        """Shrink the buffer for the tree's unflushed changes while disk space is short. A flush
+        needs free pages in addition to those it replaces, so larger flushes grow the tree's file
+        permanently."""
         fitting = max(MIB, self.space.headroom_bytes // _HEADROOM_PER_BUFFER_BYTE)
         self.tree.buffer_bytes = min(self._write_buffer_bytes, fitting)
 

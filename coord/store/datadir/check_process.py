@@ -100,7 +100,7 @@ def check_in_child(file: Path, module: str, *arguments: str) -> None:
 
 
 def lower_priority(pid: int) -> None:
-    """Renice a child. The parent does this so that the child's imports are covered too."""
+    """Renice a child. The parent does this so that the child's imports also run at low priority."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICE)
 

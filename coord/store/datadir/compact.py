@@ -1,8 +1,8 @@
 """Returns the unused space of a stopped server's files to the file system (``coord compact``).
 
-LMDB reuses free pages but never shrinks a file, so both files are replaced. The tree is rebuilt
-from a new snapshot, which also makes the older snapshots and the log before it unnecessary. The
-rest of the log is copied.
+LMDB reuses free pages but never shrinks a file, so the tree's file and the log's file are replaced.
+The tree is rebuilt from a new snapshot, which also makes the older snapshots and the log before it
+unnecessary. The rest of the log is copied.
 
 An interruption leaves a directory from which a server can start. The last step is the rename of a
 verified copy, and the others are operations that a running server also performs. The only extra
@@ -46,7 +46,7 @@ class Sizes(NamedTuple):
 
 
 class Compacted(NamedTuple):
-    """The result of a compaction.
+    """The result of ``coord compact``.
 
     ``unapplied`` counts the log entries that the tree does not include. They stay in the log,
     because only a running server can learn whether they are committed. ``rebuilt_because`` is the
@@ -70,10 +70,11 @@ def compact(directory: Path, on_step: Callable[[str], None]) -> Compacted:
             before = _sizes(directory)
             with closing(open_log_reader(directory / LOG, live=False)) as env:
                 node_id = RaftLog(env).identity.node_id
-            # The disk may be full. The server allocates its reserve again when it starts.
+            # The disk may be full. The server creates this file of spare space again at startup.
             (directory / RESERVE_FILE).unlink(missing_ok=True)
-        # The server's settings are unknown here. The server has already accepted the file system,
-        # and LMDB enlarges a map that is smaller than its file.
+        # The server's settings are unknown here. Any file system is allowed, because the server has
+        # already accepted this one. The map size need not be exact, because LMDB enlarges a map
+        # that is smaller than its file.
         options = StoreOptions(
             node_id,
             os.urandom,
@@ -150,12 +151,13 @@ def _copy_log(log: Path) -> None:
             shutil.copyfileobj(image, file)
         shutil.copymode(log / DATA_FILE, copy)
         sync_file(copy)
-        for name in (REDO_FILE, FLOOR_FILE):  # With these, the check notices a missing commit.
+        for name in (REDO_FILE, FLOOR_FILE):  # These let verification detect a lost commit.
             (fresh / name).symlink_to((log / name).absolute())
         verify_log_in_child(fresh)
         # LMDB selects the meta page by the transaction id in the lock file, and resets that id only
-        # if no process has the file open. A killed server's check of the log may still have it.
-        # The copy starts again at id 1, so an even id would select its empty meta page.
+        # if no process has the file open. A child process that was verifying the log for a killed
+        # server may still have it open. The copy starts again at id 1, so a leftover even id would
+        # select its empty meta page.
         (log / "lock.mdb").unlink(missing_ok=True)
         copy.replace(log / DATA_FILE)
         sync_directory(log)

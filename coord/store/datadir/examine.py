@@ -1,4 +1,4 @@
-"""Checks and describes a backup or an unused data directory without writing (``coord verify``)."""
+"""Checks and describes a backup or a stopped server's directory, read-only (``coord verify``)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class LogEnd:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """The result of a check. ``contents`` and ``log`` are None if no intact part provides them."""
+    """The result of a check. ``contents`` and ``log`` are None if no intact file provides them."""
 
     diagnosis: Diagnosis
     contents: Contents | None = None
@@ -56,7 +56,7 @@ class Examined:
 
     @property
     def is_intact(self) -> bool:
-        """Whether no part is damaged."""
+        """Whether no log, tree or snapshot is damaged."""
         return not (self.diagnosis.lost_because or self.diagnosis.damaged)
 
 
@@ -73,7 +73,7 @@ def examine_backup(path: Path) -> Examined:
 def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Examined:
     """Check a directory, calling ``on_part`` before each log, tree or snapshot is read.
 
-    Raises DirectoryInUseError, NewerFormatError, or StorageError if a part cannot be read.
+    Raises DirectoryInUseError, NewerFormatError, or StorageError if a file cannot be read.
     """
     with reading(directory):
         diagnosis = DirectoryDoctor(directory, on_part).examine()

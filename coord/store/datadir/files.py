@@ -102,7 +102,7 @@ class DirectoryTrees:
         )
 
     def make_empty(self, generation: int) -> None:
-        """Make an environment without tables."""
+        """Create a generation that has no tables yet."""
         create_environment(self._tree_directory(generation), map_bytes=self._map_bytes)
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:
@@ -179,7 +179,7 @@ class DirectorySnapshotStorage:
         return self._kept
 
     def read(self, checksum: bytes, offset: int, size: int) -> bytes | None:
-        """Part of a verified snapshot; None if it was deleted or cannot be read."""
+        """A chunk of a verified snapshot; None if it was deleted or cannot be read."""
         file = self._files.get(checksum)
         if file is None:
             return None
@@ -235,7 +235,7 @@ class DirectorySnapshotStorage:
             raise StorageError(f"{self._part(checksum)}: {error.strerror}") from error
 
     def verify(self, meta: SnapshotMeta) -> TreeMetadata:
-        """Verify a written or received file in a child process, and check that it is ``meta``."""
+        """Verify a written or received file in a child process, and compare it with ``meta``."""
         path = self._unverified(meta.checksum)
         self._check(path)
         file = SnapshotFile(path)
@@ -287,8 +287,8 @@ class DirectorySnapshotStorage:
         return self._directory / (checksum.hex() + _PART_SUFFIX)
 
     def _written(self, checksum: bytes) -> Path:
-        # A part file survives a restart so that its transfer can resume. A local draft is never
-        # resumed, so it has a suffix that startup removes.
+        # A ``.part`` file survives a restart so that its transfer can resume. A local draft is
+        # never resumed, so it has a suffix that startup removes.
         return self._directory / (checksum.hex() + _DRAFT_SUFFIX)
 
     def _unverified(self, checksum: bytes) -> Path:

@@ -44,7 +44,7 @@ from coord.store.tables.sessions import (
 )
 
 _COMMIT_BYTES: Final = 16 * MIB
-"""LMDB keeps an open transaction's pages in memory."""
+"""The loader commits after this many bytes, because LMDB keeps uncommitted pages in memory."""
 _QUOTAS: Final = QUOTA.encode() + b"/"
 _INTERNAL_SCHEMES: Final = frozenset((acls.SUPER[0], acls.PROOF, acls.ROLE, acls.SCOPE))
 
@@ -60,7 +60,8 @@ def loading(directory: Path, wall_ms: int) -> Iterator[Loader]:
         restore.require_empty(directory, "import")
         loader = None
         try:
-            # If this process is killed, a server refuses the directory: snapshots, but no log.
+            # Create this first. A server refuses a data directory that has a snapshot directory but
+            # no log, so it cannot start on an import that was killed midway.
             (directory / SNAPSHOTS).mkdir(modes.SUBDIRECTORY)
             with closing(loader := Loader(directory, wall_ms)):
                 yield loader
@@ -83,7 +84,8 @@ def _clear(directory: Path) -> None:
 
 class Loader:
     """Writes one tree. The caller supplies every znode, including the root and the reserved ones,
-    with correct child counts. Adding them in the order of their keys fills pages completely."""
+    with correct child counts. Adding them in the order of their keys fills LMDB's pages
+    completely."""
 
     def __init__(self, directory: Path, wall_ms: int) -> None:
         self.size = 0
@@ -133,12 +135,13 @@ class Loader:
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= records.BLOB
             self._blobs += 1
-            # The revision in this key is far below the first real one, so later blobs cannot
-            # collide with it.
+            # A large value is stored separately, under a key that contains a revision. This made-up
+            # revision is far below the cluster's first, so later keys cannot collide.
             blob = blob_key(*divmod(self._blobs, 2**16))
             self._put(tables.blobs, blob, data)
             data = blob
-        # Log time starts at the wall clock, so the part of a TTL that has passed counts.
+        # Log time starts at the wall-clock time of the import, so a TTL keeps running from the
+        # znode's mtime instead of starting again.
         modified_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
         if ttl_ms:
             data = records.TTL_FIELDS.pack(ttl_ms, modified_ms) + data
@@ -183,7 +186,8 @@ class Loader:
         )
         self.close()
         if others:
-            # The first start then refuses to serve if the data was imported on a peer as well.
+            # With this file, the first start refuses to serve if the data was imported on a peer as
+            # well.
             peers = {other.id: other.peer for other in others}
             former_cluster.write(self._directory, former_cluster.FormerCluster("", peers, (), 0))
         restore.make_log(self._directory, members[0], cluster_id, meta)

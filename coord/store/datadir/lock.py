@@ -80,5 +80,5 @@ def _holder(fd: int) -> str:
     except OSError:
         pid = os.pread(fd, 20, 0).decode("ascii", "replace").strip()
         return f"process {pid}" if pid else "another process"
-    # Readers do not record their process id: the file still has that of the last server.
+    # Holders of the shared lock do not record their process id, so the id in the file is stale.
     return "`coord verify` or `coord restore`"

@@ -49,10 +49,11 @@ LOG: Final = "log"
 INCARNATION_BYTES: Final = 7
 """An incarnation fits a signed 64-bit integer. Two directories collide with probability 2⁻⁵⁶."""
 _LOG_MAP_BYTES_MIN: Final = 8 << 30
-"""While a snapshot is sent the log keeps up to 4 GiB, however small the tree is."""
+"""The minimum size of the log's memory map. While a snapshot is sent, the log keeps up to 4 GiB,
+however small the tree is."""
 _HISTORY_MAP_BYTES: Final = 8 << 30
-"""Map space for history, which the quota does not count. History is trimmed every 1,024 entries,
-and those entries can add this much."""
+"""Extra space in the tree's memory map for history, which the quota does not count. History is
+trimmed every 1,024 entries, and those entries can add this much."""
 
 
 def open_member_store(
@@ -140,8 +141,8 @@ def _make_directory(directory: Path) -> None:
 
 
 def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
-    """Free space before the log is opened. Opening checkpoints the redo file, which needs space,
-    and the ``SpaceGuard`` does not exist yet."""
+    """Free space before the log is opened. Opening it runs a checkpoint, which needs space, and the
+    ``SpaceGuard`` that releases the reserve does not exist yet."""
     remove_leftovers(directory)
     if free_bytes() < reserve.size // 2:
         reserve.give_up()
@@ -162,9 +163,9 @@ def _open_log(directory: Path, options: StoreOptions) -> Environment:
         number = 1 + int.from_bytes(options.random_bytes(INCARNATION_BYTES), "big")
         identity = Identity(options.node_id, Incarnation(number))
         create_environment(path, meta=format_records(identity))
-    # The log is kept back to the older of two snapshots, so it can outgrow the tree. A full map
-    # would stop all members permanently, so the map is generous. It cannot be unlimited, because
-    # some machines have only 512 GiB of address space.
+    # The log keeps the entries after the older of two snapshots, so it can outgrow the tree. A full
+    # memory map would stop all members permanently, so the map is generous. It cannot be unlimited,
+    # because some machines have only 512 GiB of address space.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
     return open_log(path, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
 

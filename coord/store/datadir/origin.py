@@ -1,12 +1,12 @@
 """Detects that a data directory has been copied.
 
-A restored copy may lack entries that the server has acknowledged, and its vote could then cause
-committed entries to be lost. A directory moved while the server was stopped is safe. The files look
-the same in both cases, so the operator must decide.
+An old copy may lack entries that the server has acknowledged, and the server's vote could then
+cause committed entries to be lost. A directory moved while the server was stopped is safe. The
+files look the same in both cases, so the operator must decide.
 
 The file ``origin`` contains its own inode number and generation, a pair that a file system does not
-reuse. Nothing is detected without inode generations (overlays, ZFS), or if a whole volume is copied
-or reverted.
+reuse. Nothing is detected without inode generations (overlayfs, ZFS), or if a whole volume is
+copied or reverted.
 """
 
 from __future__ import annotations

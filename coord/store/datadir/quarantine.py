@@ -1,4 +1,4 @@
-"""Finds corrupt files in an unused data directory and sets them aside (``coord repair``).
+"""Finds corrupt files in a stopped server's directory and sets them aside (``coord repair``).
 
 Each file is checked in its own child process. Corrupt data is moved to ``quarantine/<number>/`` for
 inspection, never deleted.
@@ -61,7 +61,7 @@ class Diagnosis:
 
     @property
     def damaged(self) -> tuple[Finding, ...]:
-        """The parts that must be moved to quarantine."""
+        """The findings for the files that must be moved to quarantine."""
         return tuple(f for f in self.findings if f.problem and not f.will_rebuild)
 
 
@@ -84,9 +84,11 @@ def _cluster_of(snapshots: list[Finding]) -> bytes:
 
 
 class DirectoryDoctor:
-    """Checks a directory and quarantines its corrupt parts. The caller must hold the lock.
+    """Checks a directory and quarantines its corrupt files. The caller must hold the directory's
+    lock.
 
-    ``on_part`` is called with each part's path before it is read, which may take a while.
+    ``on_part`` is called with the path of each log, tree or snapshot before it is read, which may
+    take a while.
     """
 
     def __init__(self, directory: Path, on_part: Callable[[Path], None] = lambda _: None) -> None:
@@ -94,8 +96,8 @@ class DirectoryDoctor:
         self._on_part = on_part
 
     def examine(self) -> Diagnosis:
-        """Check every part. Raises NewerFormatError if a newer release wrote one of them, or
-        StorageError if one cannot be read or checked."""
+        """Check the log, the tree and the snapshots. Raises NewerFormatError if a newer release
+        wrote one of them, or StorageError if one cannot be read or checked."""
         try:
             return self._examine()
         except NewerFormatError as error:
@@ -182,7 +184,7 @@ class DirectoryDoctor:
         return log.term(Index(file.meta.index)) == file.meta.term
 
     def clear(self, diagnosis: Diagnosis) -> Path:
-        """Move the damaged parts to a new quarantine directory, and return its path.
+        """Move the damaged files to a new quarantine directory, and return its path.
 
         If the directory is beyond repair, all data is moved, so that the server starts as a new
         incarnation. Raises StorageError.

@@ -73,8 +73,9 @@ from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 
 SESSION_WAIT_MS_MIN: Final = 10_000
-"""The shortest default wait before a restored server serves. It is the client's default session
-timeout, because sessions may have opened after the source's last entry."""
+"""The shortest default time that a restored server waits for the former cluster's sessions to
+expire. It is the client's default session timeout, because the source does not list sessions that
+were opened after its last entry."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
 """Small enough for a JSON number to represent a history id exactly."""
@@ -140,7 +141,8 @@ def restore(
             member = _initial_member(members, NodeId(node_id or known), random_bytes)
             cluster_id = begin_anew(scratch, random_bytes, start)
             ending = commands.end_all_sessions()
-            # With upgrade.hold, a backup of 0.1.0 would otherwise keep that release's limits.
+            # The setting ``upgrade.hold`` keeps the feature level from rising by itself. Without
+            # this command, a cluster restored from a 0.1.0 backup would keep that release's limits.
             level = commands.raise_feature_level(LIMITS_LEVEL)
             meta = first_snapshot(directory, scratch, Membership((member,)), wall_ms, ending, level)
         finally:
@@ -268,7 +270,8 @@ def _members(base: SnapshotFile | None, log: RaftLog | None) -> Membership:
 
 
 def _peers(source: Path, members: Membership) -> dict[NodeId, str]:
-    """The source's members, and servers that had not rejoined it since an earlier restore."""
+    """The peer addresses of the source's members. If the source was itself restored, this includes
+    the servers that had not rejoined its cluster yet."""
     earlier = former_cluster.read(source) if source.is_dir() else None
     listed = {member.id: member.peer for member in (*members.outgoing, *members.members)}
     return {**(earlier.peers if earlier else {}), **listed}

@@ -1,9 +1,9 @@
-"""Chooses the revision at which a restored cluster starts. Pure.
+"""Chooses the revision at which a restored cluster starts. No I/O.
 
 Revisions are fencing tokens, so the new cluster must start above every revision issued so far. A
 backup does not record what happened after it was taken, including earlier restores of the same
 file. The start is therefore derived from the wall clock, at a rate of revisions per second that no
-cluster reaches. Every running cluster stays below that number.
+cluster reaches. A running cluster's revision thus stays below the one derived from the clock.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from coord.model.limits import SESSION_FOLD_ENTRIES
 
 REVISIONS_PER_MS: Final = 1_024
 START_REVISION_MAX: Final = (1 << 53) - (1 << 47)
-"""This leaves 44 years at 100,000 writes a second below 2^53, the limit of exact JSON integers. The
-revision derived from the clock reaches it in the year 2244."""
+"""The highest revision at which a restored cluster may start. This leaves 44 years at 100,000
+writes a second below 2^53, the limit of exact JSON integers. The revision derived from the clock
+reaches it in the year 2244."""
 
 
 def clock_revision(wall_ms: int) -> int:
@@ -27,7 +28,8 @@ def clock_revision(wall_ms: int) -> int:
 def start_revision(
     source_revision: int, source_wall_ms: int, wall_ms: int, floor: int | None = None
 ) -> int:
-    """A revision at or above the clock's and ``floor``, on a session checkpoint boundary.
+    """The greater of ``clock_revision(wall_ms)`` and ``floor``, rounded up to the index of a
+    session checkpoint.
 
     ``source_wall_ms``: time of the source's newest write. Raises ConfigError if ``floor`` is out
     of range, or if it is missing and the clock is demonstrably unusable.

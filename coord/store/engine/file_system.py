@@ -20,7 +20,7 @@ REMOTE: Final = frozenset({
 
 SYNCING_DIRECT_WRITES: Final = frozenset({"ext4", "xfs"})
 """File systems that are safe for asynchronous direct writes. On btrfs, some kernels report such a
-write as durable without syncing it. ZFS blocks the caller. An overlay hides which file system is in
+write as durable without syncing it. ZFS blocks the caller. Overlayfs hides which file system is in
 use."""
 
 MOUNTS: Final = Path("/proc/self/mountinfo")

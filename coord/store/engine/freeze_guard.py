@@ -1,8 +1,9 @@
 """Makes a thread wait for a frozen file system without holding the interpreter lock.
 
-Beginning or ending an LMDB read stores into the mapped lock file. On a frozen file system that
-store blocks, and py-lmdb holds the interpreter lock meanwhile, so that no thread could answer a
-health probe. An empty write blocks under the same condition, releases the lock and changes nothing.
+Beginning or ending an LMDB read stores into the mapped lock file. On a file system that is frozen,
+as by ``fsfreeze``, that store blocks, and py-lmdb holds the interpreter lock meanwhile, so that no
+thread could answer a health probe. The guard first makes an empty write to a file, which also
+blocks during a freeze but releases the interpreter lock.
 """
 
 from __future__ import annotations

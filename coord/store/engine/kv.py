@@ -111,7 +111,7 @@ class Environment(Protocol):
     damage: tuple[type[Exception], ...]
     """The subset of ``failures`` that indicates a corrupt file."""
     commit_checksum: int | None
-    """A nonzero 32-bit checksum of the state, which the owner sets before each commit. After
+    """A nonzero 32-bit checksum of the state, which ``RaftLog`` sets before each commit. After
     opening, it is the checksum of the newest commit, or None if that is unknown."""
 
     def table(self, name: str) -> Table:

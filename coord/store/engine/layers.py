@@ -16,8 +16,8 @@ class SortedLayer:
     A dict keeps insertion order, so the keys added since the last lookup are at its end. The next
     lookup merges them into the sorted list.
 
-    Invariant: ``_keys`` holds the layer's oldest keys. A caller that removes keys from ``records``
-    must call ``forget``.
+    Invariant: ``_keys`` holds, in sorted order, the keys that existed at the last lookup. A caller
+    that removes keys from ``records`` must call ``forget``.
     """
 
     __slots__ = ("_keys", "records")
@@ -76,8 +76,8 @@ def merged(
     descending: bool,
     finish: Callable[[bytes, bytes], bytes] = _as_is,
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Apply ``changed`` to ``base``. Both must be sorted in the same direction. ``finish`` is
-    called on a changed record only when the scan reaches it."""
+    """Apply ``changed`` to ``base``. Both must be sorted in the same direction. ``finish`` converts
+    each changed record before it is yielded, and only when the scan reaches it."""
     at = 0
     for found in base:
         key = found[0]

@@ -222,7 +222,8 @@ class LmdbEnvironment:
     def in_thread(
         job: Callable[[], None], must_block: Callable[[], bool] = lambda: False
     ) -> Generator[None, None, None]:
-        """Run ``job``, a write transaction, on a thread, because a large commit cannot be divided.
+        """Run ``job``, a write transaction, on a thread. A large commit is one long call, which
+        would block the event loop.
 
         The generator yields while the thread runs. It blocks until the thread ends if
         ``must_block`` returns True or the generator is closed. The job's exception is raised in the

@@ -1,4 +1,4 @@
-"""Checks the pages of an LMDB file with py-lmdb's verifier, and removes its false findings."""
+"""Checks the pages of an LMDB file with py-lmdb's verifier, and ignores its false alarms."""
 
 from __future__ import annotations
 
@@ -58,7 +58,8 @@ def _are_spare_pages(problems: list[str]) -> bool:
     """Whether the findings only describe values that occupy more pages than they need.
 
     LMDB keeps a value's pages when it shrinks within a transaction, as the free list does after a
-    large delete. The page headers, the tables' totals and the unlisted pages must all agree.
+    large delete. The verifier then reports the spare pages three times: in the value's page header,
+    in the table's total, and as leaked pages. The three counts must agree.
     """
     spare: Counter[str] = Counter()
     uncounted: Counter[str] = Counter()

@@ -246,7 +246,8 @@ class MemoryWriteTxn(MemoryReadTxn):
     def scan(
         self, db: Table, start: bytes, stop: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Scan the draft, so that a write to the table during the scan fails an assertion."""
+        """Scan this transaction's copy of the table, so that a write to the table during the scan
+        fails an assertion."""
         return self._draft(db).scan(start, stop)
 
     def scan_back(

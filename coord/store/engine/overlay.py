@@ -20,7 +20,8 @@ Scan = Callable[[bytes, bytes | None], Rows]
 """Yields the records with start <= key < stop."""
 
 GAP_KEYS_MIN: Final = 4
-"""The shortest gap worth skipping. Reading fewer records is as fast as a seek."""
+"""The fewest consecutive deleted keys that a scan skips with a seek. Reading fewer records is as
+fast as the seek."""
 STEP_KEYS: Final = 512
 _CLOSE_FACTOR: Final = 16
 
@@ -83,8 +84,8 @@ class Overlay:
         return self._merge(below(start, stop), high - 1, low - 1, -1)
 
     def find_gaps(self, below: Scan) -> Steps[None]:
-        """Compute ``gaps`` in steps. Without them, each listing of an emptied znode would read all
-        its former children."""
+        """Compute ``gaps``, yielding between steps. Without that list, each listing of a znode
+        whose children were deleted would read all its former children."""
         keys: list[bytes] = yield from sorted_in_steps(
             [key for key, record in self.records.items() if record is None]
         )

@@ -18,7 +18,8 @@ from coord.store.engine.durability import start_writeback
 WRITEBACK_BYTES: Final = 2 * MIB
 WRITEBACK_WAIT_S: Final = 1.5
 LONG_COMMIT_BYTES: Final = 12 * MIB
-"""Writeback starts together with a commit of this size, which can take a third of a second."""
+"""For a commit of at least this size, writeback starts before the commit ends, because such a
+commit can take a third of a second."""
 _POLL_S: Final = 0.005
 
 
@@ -28,7 +29,8 @@ class Writeback:
 
     def __init__(self, file: Path) -> None:
         self.expected_bytes = 0
-        """Set before a commit that is worth writing back even if the file does not grow."""
+        """The approximate size of the next commit, or 0. It is set for commits that are worth
+        writing back even if the file does not grow."""
         self._file = file
         self._lock = Lock()
         self._thread: Thread | None = None

@@ -1,4 +1,4 @@
-"""Records the newest durable commit in a separate file, to detect a rollback.
+"""Records the log's newest durable transaction (commit) in a separate file, to detect its loss.
 
 If the disk loses the newest redo record or the write of LMDB's newer meta page, the log silently
 opens at an older commit. Votes or acknowledged entries are then missing although every checksum is

@@ -119,7 +119,7 @@ class DirectLogWriter(MeasuredLogWriter):
         self._queue, self._dones = [], []
         try:
             begun = self._log.begin(writes)
-        except BaseException as error:  # noqa: BLE001 - handed to the node, which ends
+        except BaseException as error:  # noqa: BLE001 - passed to the server, which exits
             self._post(partial(_report, dones, error))
             return
         try:

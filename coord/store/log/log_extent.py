@@ -16,7 +16,7 @@ _new: Final = tuple.__new__
 
 
 class LogExtent(NamedTuple):
-    """The log's extent as of one commit. ``marker`` is the compaction point.
+    """The log's extent as of one commit. ``marker`` describes the last compacted entry.
 
     Invariants: ``first`` is the index after the marker, or 1 without one, and first − 1 ≤ last.
     ``terms`` holds (first index of a term, term), ascending in both. If it is not empty, its first
@@ -28,8 +28,8 @@ class LogExtent(NamedTuple):
     terms: tuple[tuple[Index, Term], ...]
     marker: SnapshotMeta | None
     tail: bytes = b""
-    """The first TAIL_BYTES of the last entry batch's record, or empty if there is none. The commit
-    checksum covers them."""
+    """The first TAIL_BYTES of the last entry batch's record, or empty if there is none. They are an
+    input of ``RaftLog._commit_checksum``."""
 
     def term(self, index: Index) -> Term | None:
         """Term of an entry or of the marker; None outside the log."""
@@ -122,8 +122,8 @@ class LogStarts:
     def __init__(self, starts: Iterable[Index], first: Index) -> None:
         self._starts = array("Q", starts)
         self._gone = 0
-        """The number of leading items already taken. They are removed from the array once they make
-        up more than half of it."""
+        """The number of leading items that ``take_obsolete`` has returned. They are removed from
+        the array once they make up more than half of it."""
         self._first = first
         self.has_obsolete = self._find_obsolete()
         """Whether there is an obsolete record."""
@@ -172,7 +172,8 @@ class LogVolume:
     The writer thread adds samples and the event loop reads them. Entries present at startup are
     assumed equal in size.
 
-    Invariant: ``samples`` ascends in both index and bytes, and is never empty.
+    Invariant: ``_samples`` holds (index, total bytes up to that index), ascends in both, and is
+    never empty.
     """
 
     __slots__ = ("_last", "_samples", "_total")

@@ -117,7 +117,7 @@ def check_record(name: str, table: str, what: str, key: bytes, value: bytes) -> 
 
 
 class CleanShutdownMarker(NamedTuple):
-    """The log's record of the tree's file, from which startup decides whether it is safe to open.
+    """A record in the log from which startup decides whether the tree's file is safe to open.
 
     Invariant: ``clean`` is False whenever the file may have unsynced changes.
     """
@@ -128,7 +128,7 @@ class CleanShutdownMarker(NamedTuple):
     device: int = 0
     inode: int = 0
     """With ``device``, identifies the tree's data file. Both are 0 while the generation is being
-    built, and after it was invalidated."""
+    built, and after the tree was marked for a rebuild."""
     generation: int = 0
     """The number in the name of the tree's directory, or 0 if there has never been a tree."""
 

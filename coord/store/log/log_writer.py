@@ -115,7 +115,7 @@ class ThreadLogWriter(MeasuredLogWriter):
         began_ns = perf_counter_ns()
         try:
             self._log.write(writes)
-        except BaseException as error:  # noqa: BLE001 - handed to the loop, which ends the node
+        except BaseException as error:  # noqa: BLE001 - passed to the server, which exits
             return error
         self._count(began_ns, len(writes))
         return None

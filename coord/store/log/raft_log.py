@@ -168,7 +168,8 @@ class RaftLog:
 
     def _commit_checksum(self, view: LogExtent) -> int:
         """A checksum of all metadata records and the last entry batch, which startup uses to detect
-        stale pages. It is never 0, which stands for none on disk."""
+        a page whose latest write the disk has lost. It is never 0, because a stored 0 means that
+        there is no checksum."""
         if self._meta_checksum is None:
             self._meta_checksum = crc32(
                 b"".join(self._meta_records[key] for key in sorted(self._meta_records))
@@ -290,7 +291,7 @@ class RaftLog:
         error: BaseException | None = None
         try:
             begun.txn.commit()
-        except BaseException as caught:  # noqa: BLE001 - raised below, as what it means here
+        except BaseException as caught:  # noqa: BLE001 - translated by finish, then raised
             error = caught
         failure = self.finish(begun, error)
         if failure is not None:
@@ -445,7 +446,7 @@ class RaftLog:
         return view.compacted(marker)
 
     def _install(self, txn: WriteTxn, view: LogExtent, meta: SnapshotMeta) -> LogExtent:
-        """Discard the log and restart it after the snapshot, unless it has the snapshot's last
+        """Discard the log and restart it after the snapshot, unless the log has the snapshot's last
         entry.
 
         In that case the log stays unchanged (Raft paper, section 7). The server may have
@@ -489,8 +490,9 @@ class RaftLog:
     def _marker_at(self, index: Index, view: LogExtent) -> SnapshotMeta:
         """The marker for compacting the log up to and including ``index``.
 
-        It takes the newest snapshot's membership, which may be newer than ``index``. The entries
-        between the two stay in the log, so Raft finds earlier memberships there.
+        The marker gets the newest snapshot's membership, which may come from an entry after
+        ``index``. The entries between ``index`` and that snapshot stay in the log, so Raft finds
+        earlier memberships there.
         """
         assert self._snapshot is not None, "the log is compacted only behind a verified snapshot"
         assert index <= self._snapshot.index, "the snapshot does not cover the compaction"

@@ -41,15 +41,16 @@ reach a checkpoint together, and several small ones delay their commits less tha
 LARGE_RECORD_BYTES: Final = 512 * KIB
 """A record of this size starts a checkpoint by itself."""
 CACHED_BYTES_MAX: Final = 16 * MIB
-"""After this many bytes of large records, the log's file is dropped from the page cache. It is
-rarely read again, and would displace the tree."""
+"""After this many bytes of large records, the log's LMDB file is dropped from the page cache. It is
+rarely read again, and would displace the tree's pages."""
 _BASE: Final = b"redo"
 """The key in the table ``meta`` of the checksummed ``Base``."""
 
 
 class Base(NamedTuple):
     """The last checkpoint. LMDB holds the commits up to ``number``, and later redo records carry
-    ``salt``. The salt is empty until the redo file is first used."""
+    ``salt``, a random value that is chosen at each start. The salt is empty until the redo file is
+    first used."""
 
     number: int = 0
     commit_checksum: int = 0
@@ -310,8 +311,8 @@ class RedoEnvironment:
         if isinstance(failure, CorruptionError):
             raise failure
         if isinstance(failure, self.damage):
-            # Report corruption, not a disk failure. The remedy is to get the data from the other
-            # servers.
+            # Report corruption rather than a disk failure, because corruption has its own remedy,
+            # which is to get the data from the other servers.
             raise CorruptionError(f"{self.name}: {failure}")
         raise StorageError(f"{self.name}: an earlier commit failed: {failure}")
 

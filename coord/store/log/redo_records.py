@@ -7,7 +7,7 @@ Records start at multiples of 4 KiB, so a write never changes a page of the prev
     4       4     length of the body
     8       8     number of the commit; grows by one
     16      4     commit checksum (``Environment.commit_checksum``)
-    20      8     salt of the process that wrote it
+    20      8     salt: random bytes that the writing process chose at startup
     28            body: msgpack [table, key, value or nil, table, key, …]
 
 The salt distinguishes current records from those of earlier processes. Clients do not know it, so

@@ -10,7 +10,7 @@ from coord.store.engine.kv import ReadTxn, Table
 from coord.store.engine.layers import Layer, laid_over
 
 Layers = dict[str, Layer]
-"""A layer for each table name."""
+"""The in-memory changes to each table, by table name."""
 
 _NOTHING: Final[Layer] = {}
 

@@ -32,7 +32,7 @@ class TreeStorage(Protocol):
         ...
 
     def make_empty(self, generation: int) -> None:
-        """Make an environment without tables. Raises StorageError."""
+        """Create a generation that has no tables yet. Raises StorageError."""
         ...
 
     def make_from(self, generation: int, snapshot: SnapshotMeta) -> None:

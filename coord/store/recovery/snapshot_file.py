@@ -5,8 +5,8 @@
     −48          magic "coordSN1", length of the image (u64)
     −32          SHA-256 of everything before
 
-The metadata comes last so that LMDB can open and verify the file in place, without a second copy of
-the tree. The SHA-256 identifies the file in transfers.
+The descriptor holds the tree's metadata. It follows the image so that LMDB can open and verify the
+file in place, without a second copy of the tree. The SHA-256 identifies the file in transfers.
 """
 
 from __future__ import annotations

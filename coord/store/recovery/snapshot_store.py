@@ -31,7 +31,7 @@ from coord.store.recovery.space import SpaceGuard
 from coord.store.recovery.tree_recovery import TreeRecovery
 
 RETRY_CHECKS: Final = 30
-"""Calls of ``should_take`` after which a failed snapshot is retried if writes are refused."""
+"""While disk space is short, a failed snapshot is retried after this many ``should_take`` calls."""
 KEPT: Final = 2
 _CHECKSUM_BYTES: Final = 32
 
@@ -98,7 +98,7 @@ class SnapshotStore:
 
     def _sizes(self) -> tuple[int, int]:
         env = self._recovery.env
-        with suppress(*env.failures):  # Apply deals with a tree that cannot be read.
+        with suppress(*env.failures):  # The code that applies entries handles a bad tree.
             self._tree_bytes = env.used_bytes()
         return self._kept[0].length if self._kept else 0, self._tree_bytes + env.unflushed_bytes
 
@@ -121,15 +121,16 @@ class SnapshotStore:
     def should_take(self) -> bool:
         """Whether a snapshot is due.
 
-        It is due when the log's growth exceeds the policy's threshold or a quarter of the disk's
-        headroom, when space is short and a new snapshot would be smaller than the newest, or when
-        ``_note_level`` has asked for one. After a failure, ``_put_off`` delays the next attempt.
+        It is due when the log's growth exceeds the policy's threshold or a quarter of
+        ``SpaceGuard.headroom_bytes``, when space is short and a new snapshot would be smaller than
+        the newest, or when ``_note_level`` has asked for one. After a failure, ``_put_off`` delays
+        the next attempt.
         """
         grown, space = self._log.log_bytes(), self._space
         self._note_level()
         if self._retry_at_bytes and space.disk_is_short:
-            # Refused writes cannot grow the log to the retry threshold, and only a snapshot may end
-            # the shortage. Retry after a number of checks instead.
+            # Writes are refused, so the log will not grow to the retry threshold, yet a snapshot
+            # may be the only way to free space. Retry after a number of calls instead.
             self._checks_to_retry -= 1
             if self._checks_to_retry <= 0:
                 self._retry_at_bytes = 0
@@ -154,7 +155,7 @@ class SnapshotStore:
 
     def _note_level(self) -> None:
         """Ask for a snapshot if a leader of an older release raised the feature level without a
-        barrier.
+        barrier, the entry that stops releases which do not support the new level.
 
         After a downgrade, an older release that rebuilds the tree then starts from that snapshot
         and refuses it, instead of replaying entries of a level that it does not support.
@@ -204,8 +205,8 @@ class SnapshotStore:
                 storage.keep(meta)
                 return meta
             finally:
-                # Remove the draft if it was redundant, corrupt or could not be verified. This has
-                # no effect on a kept snapshot.
+                # Remove the new file if it was redundant, corrupt or could not be verified. This
+                # has no effect on a kept snapshot.
                 storage.discard(meta.checksum)
 
         def done(outcome: SnapshotMeta | CoordError) -> None:
@@ -303,8 +304,8 @@ class SnapshotStore:
         return max(first, Index(limit))
 
     def _first_always_kept(self) -> int:
-        """The first of the newest entries, which are kept for slow followers even if snapshots
-        cover them."""
+        """The index from which entries are kept for slow followers, even if snapshots cover
+        them."""
         log, policy = self._log, self._policy
         last = log.last_index()
         newest = range(max(log.first_index(), last - policy.log_entries_kept + 1), last + 1)
@@ -351,7 +352,7 @@ class SnapshotStore:
 
         1. Sync and verify the snapshot, and add it to the kept ones.
         2. In one log transaction, restart the log after the snapshot (see ``RaftLog._install``) and
-           record the next tree generation as dirty and without a file.
+           set the clean-shutdown marker to the next tree generation, dirty and without a file.
         3. Build that generation, record its file in the clean-shutdown marker, and use it.
 
         Step 2 is the commit point. It may discard the log, so the snapshot must be durable first.

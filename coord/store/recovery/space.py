@@ -28,7 +28,8 @@ _FREED_PER_CALL_BYTES: Final = 16 * MIB
 ``writes_allowed``. There is a call every tick."""
 _HEADROOM_PER_LOG_BYTE: Final = 16
 """The disk space that one byte of log may need. A write is stored in the log, the tree and two
-snapshots, and a small write has a large overhead."""
+snapshots, and a small write has a large overhead. The disk is measured again when the log's growth,
+times this factor, exceeds ``headroom_bytes``."""
 
 
 class Reserve(Protocol):
@@ -90,7 +91,7 @@ class SpaceGuard:
         snapshot_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         self.snapshot_sizes: Callable[[], tuple[int, int]] = lambda: (0, 0)
-        """The sizes of the newest snapshot and of the next one."""
+        """Returns the size of the newest snapshot and the expected size of the next one."""
         self.reserve_bytes = reserve.size
         self.worth_a_snapshot_bytes = reserve.size // 4
         """A snapshot that is taken to make room must free more than this."""
@@ -139,7 +140,7 @@ class SpaceGuard:
         return not self.reason
 
     def would_allow_writes_without(self, tree_bytes: int) -> bool:
-        """Whether writes would be allowed if the tree lost that many bytes of history.
+        """Whether writes would be allowed if the tree lost ``tree_bytes`` of history.
 
         The tree's file never shrinks, but snapshots do: a smaller one replaces the newest if there
         is room to write it. The quota does not count history.
@@ -197,8 +198,8 @@ class SpaceGuard:
 
         Only two snapshots have to fit at once, because older ones can be deleted. The space of
         stored snapshots therefore counts as available. A deleted snapshot frees its space with a
-        delay. Until then, the estimate is at least the previous one less twice ``written``, because
-        the log and the tree may both have grown by that much.
+        delay. Until then, the available space is taken to be at least its previous value minus
+        twice ``written``, because the log and the tree may both have grown by that much.
         """
         stored = self._snapshot_bytes()
         if stored < self._stored:
@@ -212,13 +213,14 @@ class SpaceGuard:
 
 
 def _snapshots_need(newest_bytes: int, tree_bytes: int) -> int:
-    """The space for the next snapshot, plus the larger of its predecessor and its successor."""
+    """The space for two snapshots at once. The next snapshot, of ``tree_bytes``, must fit beside
+    the newest one, and later beside another of its own size."""
     return max(newest_bytes, tree_bytes) + tree_bytes
 
 
 def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
-    """Return a function that reads the total size of the snapshots and drafts in ``directory``.
-    Snapshots that are being received do not count."""
+    """Return a function that reads the total size of the snapshots in ``directory``. Those that are
+    being written locally count, but those that are being received do not."""
     last = 0
 
     def read() -> int:

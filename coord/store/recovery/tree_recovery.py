@@ -1,9 +1,9 @@
 """Opens the tree, rebuilds it if it is unsafe to open, or replaces it with an installed snapshot.
 
 The clean-shutdown marker is durably set to dirty before the first write to a tree, and to clean
-only after the tree is synced. A new generation is recorded without a file before it is built, and
-with its device and inode once complete. After a crash, the next start therefore either finds the
-same file under the same boot or builds a new one.
+only after the tree is synced. The marker gets a new generation's number before that generation is
+built, and its file's device and inode only once it is complete. After a crash, the next start
+therefore either finds the same file under the same boot or builds a new one.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class TreeRecovery:
     """Owns the open tree and maintains its clean-shutdown marker.
 
     Invariant: while a tree is open, the durable marker is dirty. It names the tree's file, unless
-    the tree was invalidated or is being replaced.
+    ``invalidate`` was called or the tree is being replaced.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class TreeRecovery:
         doubt: str = "",
         refuses_lost_entries: bool = True,
     ) -> None:
-        """Open the tree, or rebuild it if that is unsafe.
+        """Open the tree, or rebuild it if it is unsafe to open.
 
         A nonempty ``doubt`` is a reason to rebuild regardless of the marker. Raises CorruptionError
         if the tree can be neither opened nor rebuilt, or, with ``refuses_lost_entries``, if a valid
