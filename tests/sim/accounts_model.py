@@ -32,7 +32,7 @@ def password_key(password: bytes, salt: bytes) -> bytes:
 
 
 class User(NamedTuple):
-    """A user. ``password_version`` is the accounts version on which the password was set."""
+    """A user. ``password_version`` is ``Accounts.version`` just before the password was set."""
 
     roles: tuple[str, ...]
     salt: bytes
@@ -109,7 +109,7 @@ class Accounts:
         return ("sasl", name), ("proof", f"password:{user.password_version}")
 
     def allows(self, who: Identities, path: str, wanted: int) -> bool:
-        """Whether the caller's roles allow this. Roles do not restrict a caller without a login."""
+        """Whether the roles of ``who`` grant ``wanted`` on ``path``. True without a login."""
         proven = dict(who)
         if "proof" not in proven:
             return True

@@ -229,7 +229,7 @@ class AppClient:
 
 
 def _stand_around(client: Client, recorder: SessionRecorder) -> None:
-    """Wrap the session machine's methods so that the recorder sees all operations and changes.
+    """Wrap the library's ``Session`` so that the recorder sees all operations and state changes.
 
     Only this instance is patched, not its class.
     """

@@ -130,7 +130,7 @@ def _packed(stat: Stat | None) -> bytes | None:
 
 
 class Holder:
-    """Contends for a lock or leadership, and acts on it both with and without a guard."""
+    """Contends for a lock or leadership, and works under it both with and without a guard."""
 
     def __init__(self, owner: AppClient, stream: random.Random) -> None:
         self._owner = owner

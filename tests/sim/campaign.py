@@ -25,11 +25,11 @@ from tests.sim.tally import Tally
 
 BLOCK: Final = 500
 FIRST_SEED: Final = 1_000_000
-"""Lower seeds are reserved for the tests."""
+"""The seed at which a new ledger starts. Lower seeds are reserved for the tests."""
 DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/sim")
 """The directories whose code, together with the seed, determines a run."""
 FAILURES_MAX: Final = 1_000
-"""This exceeds BLOCK, so a block never stops early and the ledger lists every failure."""
+"""A block stops after this many failures. It exceeds BLOCK so that every block runs to its end."""
 
 
 class Unclean(Exception):  # noqa: N818 (a refusal)

@@ -47,7 +47,7 @@ ROOM_US: Final = 200 * US_PER_MS
 
 
 PAIRED: Final = frozenset({"holder", "restricted"})
-"""Programs that run on two clients, because a single client would have no competitor."""
+"""Workloads that run on two clients, because a single client would have no competitor."""
 PlainClient = SimClient | LibraryClient | ZkClient
 Client = PlainClient | AppClient
 _CLIENTS: Final[dict[str, tuple[type[PlainClient], ...]]] = {
@@ -57,7 +57,7 @@ _CLIENTS: Final[dict[str, tuple[type[PlainClient], ...]]] = {
     "reader": (ReadOnlyClient,),
     "asker": (AskingClient,),
 }
-"""Programs that need particular client types. For example, ``limited`` cannot use a ZooKeeper
+"""Workloads that need particular client types. For example, ``limited`` cannot use a ZooKeeper
 client, which gets the same error code for an exceeded quota and a full disk."""
 
 
@@ -70,7 +70,7 @@ class Cluster:
         self.network = Network(self.kernel, Conditions())
         self.disks_lie = False
         self.sabotage: Callable[[Member], None] = lambda _member: None
-        """Called for each new node. A control test breaks the node here and expects a failure."""
+        """Called at each start of a server, so that ``test_controls`` can break it on purpose."""
         self.history = History(clocks_within_bounds=not plan.wild_clocks)
         self.disk = DiskConditions()
         self.initial = [
@@ -99,7 +99,8 @@ class Cluster:
     def addresses(self, node: int) -> tuple[str, str]:
         """Return the peer and client addresses that a server advertises.
 
-        The last spare advertises a wildcard client address, which no client can dial.
+        The last spare server (see ``Plan.spares``) advertises a wildcard client address, which no
+        client can dial.
         """
         name, plan = host_name(node), self.plan
         if not plan.addresses:
@@ -108,11 +109,11 @@ class Cluster:
         return f"{name}:2281", "0.0.0.0:2181" if is_last else f"{name}:2181"
 
     def active(self) -> list[Client]:
-        """Clients that have not vanished."""
+        """The clients that a fault has not killed."""
         return [client for client in self.clients if not client.vanished]
 
     def running(self) -> list[Member]:
-        """Members whose server is running."""
+        """The servers that are running, including those outside the membership."""
         return [member for member in self.members.values() if member.node is not None]
 
     # --- phases ---------------------------------------------------------------------------------
@@ -145,7 +146,7 @@ class Cluster:
                 self._set_up_account(change)
 
     def _is_complete(self) -> bool:
-        """Whether all initial members and observers have joined and have the plan's level."""
+        """Whether all initial members and observers have joined and reached ``plan.level``."""
         members, plan = self._in_force(), self.plan
         return len(members) == plan.nodes + plan.observers and all(
             it.store is not None and it.store.machine.feature_level == plan.level for it in members
@@ -276,8 +277,9 @@ class Cluster:
     def _end_changes(self) -> None:
         """Wait, for a limited time, until pending membership changes have finished.
 
-        A recent change may need a voter that ``choose_core`` would leave out. The operator's reply
-        means only that the change has begun, so this also waits for joint configurations to end.
+        Otherwise ``choose_core`` could leave out a voter that the new membership needs. A reply to
+        the operator means only that the change has begun, so this also waits for joint
+        configurations to end.
         """
         if self.operator.has_lost_change:  # A healed link may still deliver the change.
             self.kernel.run_until(self.kernel.now_us + 100 * US_PER_MS)
@@ -389,7 +391,7 @@ class Cluster:
         return done >= self.plan.operations_min
 
     def _orphans(self) -> list[int]:
-        """Return the sessions of vanished clients that are still open on any member."""
+        """Return the sessions of killed clients that are still open on any member."""
         gone = [client.session for client in self.clients if client.vanished]
         return [
             session

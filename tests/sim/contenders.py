@@ -1,4 +1,4 @@
-"""Runs contenders of a recipe, on the real client library, under simulated faults."""
+"""Runs clients that compete in a recipe, on the real client library, under simulated faults."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Simulation:
         self.until(lambda: len(events) >= before + 10)
 
     def stop(self):
-        """Cancel every round, leave the sessions open, and return the final tree."""
+        """Cancel the clients' work, leave the sessions open, and return the final tree."""
         cluster = self.cluster
         for app in cluster.active():
             app.stopping = True
@@ -78,7 +78,7 @@ def sim(request):
 
 
 def timeout_s(app):
-    """Return a timeout that cancels one call in five at a random step."""
+    """Return no timeout, or for one call in five a very short one that can interrupt the call."""
     return app.stream.uniform(0, 0.02) if app.stream.random() < 0.2 else math.inf
 
 
@@ -88,7 +88,7 @@ def has_session(hold):
 
 
 def is_held(hold):
-    """Hold.is_held without side effects on another simulated process."""
+    """Like ``Hold.is_held``, but without side effects, so that any client's task may call it."""
     return not hold._is_over and has_session(hold)
 
 

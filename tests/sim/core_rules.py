@@ -1,7 +1,7 @@
 """Rules about consecutive states of one Raft node, in addition to ``engine.raft_invariants``.
 
-They detect a bug before it violates a safety property. Examples are a forgotten vote that has not
-yet been cast twice, a term increase that has not yet deposed a leader, and a commit index that no
+They detect a bug before it violates a safety property. Examples are a forgotten vote before the
+node votes again, a term increase that has not yet deposed a leader, and a commit index that no
 message justified but that happens to be correct.
 """
 
@@ -46,7 +46,7 @@ class _Seen:
         self.heard = (Term(0), 0)
         """The term and the arrival tick of the latest message from a leader."""
         self.refuses: tuple[NodeId, int] | None = None
-        """A candidate whose request must be refused, and the grants already queued for it."""
+        """A candidate that must be refused, and the number of votes already queued for it."""
         self.note(raft)
 
     def is_like(self, raft: Raft) -> bool:

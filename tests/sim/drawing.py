@@ -1,7 +1,8 @@
 """Generates a random plan from a seed.
 
-Each kind of fault, knob and network condition is enabled in some plans and disabled in the rest
-(swarm testing). Runs therefore differ in which faults they combine, not only in their order.
+Each kind of fault, knob (server setting) and network condition is enabled in some plans and
+disabled in the rest (swarm testing). Runs therefore differ in which faults they combine, not only
+in their order.
 """
 
 from __future__ import annotations
@@ -25,8 +26,9 @@ OPERATIONS_MIN: Final = 100
 BUSY_CHANCE: Final = 0.2
 HASTY_CHANCE: Final = 0.15
 PATIENCE_DELAYS: Final = 15
-"""Attaching a session and completing a write can take this many maximum network delays. A client
-with less patience keeps leaving servers before they can reply."""
+"""In most plans, clients wait at least this many maximum network delays for a server. Attaching a
+session and completing a write can take that long, so a client that waits less keeps leaving servers
+before they can reply."""
 MORE_CHANCE: Final = 0.15
 NO_BOOT_ID_CHANCE: Final = 0.1
 MORE_LENGTH_MS: Final = 1_500
@@ -35,12 +37,12 @@ NEWCOMERS: Final = ("add", "promote", "replace")
 ADDED_BEFORE_MS: Final = 3_000
 WILD_FAULTS: Final = ("clock-rate", "clients", "isolate")
 WILD_TIMEOUT_MS: Final = 4_000
-"""Longer than the expiry grace period, so a leader whose clock runs at double speed expires
-sessions too early."""
+"""The session timeout in ``draw_wild``. It is longer than the expiry grace period, so a leader
+whose clock runs at double speed expires sessions too early."""
 WILD_LENGTH_MS: Final = 6_000
 THINK_MS_MAX: Final = 8_000
 ROLE_WEIGHTS: Final = {"any": 5, "leader": 3, "follower": 2, "learner": 1}
-"""The weights of fault targets. They make leaders a more frequent target than chance would."""
+"""How often a fault targets each role. Leaders are hit more often than by a uniform choice."""
 _KIB: Final = 1 << 10
 TINY: Final = {
     "max_slice_bytes": (1, 200, 2 * _KIB),
@@ -106,7 +108,7 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
     if stream.random() < CURRENT_CHANCE:
         plan.level = FEATURE_LEVEL
     else:
-        for _ in range(3):  # Half of these faults upgrade only one server.
+        for _ in range(3):  # Several, because half of them upgrade only one server.
             at_ms = stream.randrange(plan.fault_ms // 2)
             more.append(Fault(at_ms, "upgrade", length_ms=300, pick=stream.randrange(PICKS)))
     for name, values in LARGE.items():
@@ -153,7 +155,7 @@ def _draw_account_changes(stream: random.Random, plan: Plan) -> list[Fault]:
 
 
 def _draw_more(stream: random.Random, plan: Plan) -> None:
-    """Add the less common programs, faults and settings to a plan from ``draw_usual``.
+    """Add the less common workloads, faults and settings to a plan from ``draw_usual``.
 
     These choices use a separate random stream, so they do not alter those of ``draw_usual``.
     """
@@ -174,7 +176,7 @@ def _draw_more(stream: random.Random, plan: Plan) -> None:
 
 
 def _draw_newcomers(stream: random.Random, plan: Plan) -> tuple[Fault, ...]:
-    """Give membership faults what they need: a spare server, and an "add" before a "promote"."""
+    """Give membership faults what they need: a server to add, and an "add" before a "promote"."""
     if any(fault.kind in NEWCOMERS for fault in plan.faults):
         plan.spares = max(plan.spares, 1)
     return tuple(
@@ -188,7 +190,8 @@ def _draw_newcomers(stream: random.Random, plan: Plan) -> tuple[Fault, ...]:
 def draw_wild(seed: int) -> Plan:
     """Return the plan for a seed with clock rates far outside the supported bounds.
 
-    It has more of what depends on clocks: lock holders, and unreachable clients and servers.
+    The plan also gets more lock holders and more unreachable clients and servers, because locks and
+    session expiry depend on clocks.
     """
     plan, stream = draw(seed), Streams(seed).get("plan/wild")
     plan.wild_clocks = True

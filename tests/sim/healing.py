@@ -43,9 +43,9 @@ def _can_lead(one: Member, core: list[Member], committed: int) -> bool:
     """Whether the servers in ``core`` can elect ``one`` and continue without the others.
 
     Its log must have every committed entry, and a majority of its voters (of both sets, in a joint
-    configuration) must be in ``core`` with logs that are no newer. The majority must also survive
-    the promotion of joining learners, because the leader considers an unreachable server alive for
-    an election timeout and may still promote it.
+    configuration) must be in ``core`` with logs that are no newer. This must also hold if joining
+    learners count as voters, because the leader considers an unreachable learner alive for an
+    election timeout and may still promote it.
     """
     view = one.durable(one.key)
     if view is None or view.last_index() < committed:
@@ -75,8 +75,8 @@ class Settled:
     """Checks that the servers that are healed last do not depose the healed majority's leader.
 
     The check is skipped if a change of leader would be legitimate: some server knows a later term,
-    a leadership transfer is in progress, the leader is not a voter in a settled membership, or the
-    membership changes afterwards.
+    a leadership transfer is in progress, the leader is not a voter or is in a joint configuration,
+    or the membership changes afterwards.
     """
 
     def __init__(self, cluster: Cluster) -> None:

@@ -210,7 +210,7 @@ class Ended(NamedTuple):
 
 
 class Fired(NamedTuple):
-    """A ZooKeeper watch event. ``revision`` is −1 if setting watches again triggered it."""
+    """A ZooKeeper watch event. ``revision`` is −1 if it fired as the watch was restored."""
 
     kind: int
     path: str
@@ -317,7 +317,8 @@ class History:
     reached: Counter[str] = field(default_factory=Counter)
     """Counts of the situations that only clients can detect (see ``run.SITUATIONS``)."""
     replay: Any = None
-    """The cache of ``replay.replay_of``. A compiled dataclass cannot have the type ``object``."""
+    """The cache of ``replay.replay_of``. It is typed ``Any`` because mypyc cannot compile a
+    dataclass field of type ``object``."""
 
     def breach(self, rule: str, what: object) -> None:
         """Record a protocol violation that a client saw."""

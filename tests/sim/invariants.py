@@ -1,7 +1,7 @@
 """The invariants that are checked after every event, under any faults.
 
 ``engine.raft_invariants`` checks Raft's properties. This module feeds it by putting a
-``WatchedNode`` between each driver and its RaftNode. It also checks the rules that span Raft and
+``WatchedNode`` between each server and its RaftNode. It also checks the rules that span Raft and
 the store: a server applies only durable, committed entries, all servers apply the same log, and
 digests are equal at equal indexes.
 """

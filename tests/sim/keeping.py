@@ -47,7 +47,7 @@ def keep(plan: Plan, found: str) -> Path:
 
 
 def report(result: Result) -> str:
-    """Describe a failed run and how to replay it. Saves the plan if its seed does not suffice."""
+    """Describe a failed run and how to replay it. Save the plan if its seed cannot recreate it."""
     if result.is_drawn:
         return result.report()
     path = keep(result.plan, result.problems[0])

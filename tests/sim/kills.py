@@ -37,7 +37,7 @@ QUIET_MS_MIN: Final = 40
 QUIET_MS_MAX: Final = 240
 DOWN_MS_MAX: Final = 120
 PATIENCE_MS: Final = 400
-"""If no server reaches the chosen point within this time, any point but "start" is used."""
+"""If no server reaches the chosen point within this time, any point but "start" will do."""
 
 
 class Killer:
@@ -79,7 +79,7 @@ class Killer:
         raise Killed(point, power=self._stream.randrange(5) == 0)
 
     def _choose(self) -> None:
-        """Choose the next point and a delay. An "answer" point needs snapshots to be reached."""
+        """Choose the next point and a delay. For an "answer" point, start snapshots to reach it."""
         self._next = self._stream.choice(POINTS)
         quiet_us = self._stream.randrange(QUIET_MS_MIN, QUIET_MS_MAX) * US_PER_MS
         self._quiet_until_us = self._kernel.now_us + quiet_us

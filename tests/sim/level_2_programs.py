@@ -28,9 +28,10 @@ from tests.sim.programs import (
 
 WIDE: Final = "/wide"
 NAMES: Final = ("a", "m" * 481, "n" * 2_000)
-"""From level 2, a name can have more than 480 bytes."""
+"""Names of znodes below WIDE. From feature level 2, a name can have more than 480 bytes."""
 GROUP: Final = 9
-"""The number of znodes in one transaction. It exceeds the largest thresholds that plans draw."""
+"""The number of znodes in one transaction. It exceeds the lowered thresholds for operations and
+listed names (see ``rare_paths``), so the server works in steps."""
 TEAM_PATHS: Final = ("/team", "/team/a", "/team/b")
 USERS: Final = ("ann", "bob")
 

@@ -1,4 +1,4 @@
-"""A simulated client that drives the client library's session machine in virtual time.
+"""A simulated client that drives the client library's ``Session`` state machine in virtual time.
 
 The machine decides what to resend and what each outcome is. This module only supplies the
 connection and the timers.
@@ -180,7 +180,7 @@ class LibraryClient:
     # --- requests -------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """Limit all pauses, including the current one, to HURRY_MS."""
+        """Limit the pauses between requests, including the current pause, to HURRY_MS."""
         self.think_ms = min(self.think_ms, HURRY_MS)
         if self._pump_due and self.process.alive:
             self.process.call_soon(self._submit)

@@ -1,7 +1,8 @@
 """Computes a state machine's digest independently, to check the one that the server maintains.
 
-At each commit, it recomputes the checksum of every changed record. The journal's partial block is
-not stored in a table until it is read, so that block is taken from the journal's tail.
+At each commit to the tree, it recomputes the checksum of every changed record. The journal stores
+its rows in blocks. Its last, partial block is not stored in a table until it is read, so that block
+is taken from the in-memory ``JournalTail``.
 """
 
 from __future__ import annotations

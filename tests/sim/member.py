@@ -78,7 +78,7 @@ class Member:
         self.writer: SimLogWriter | None = None
         self.points: Points = lambda _name: None
         self.given: Callable[[list[LogSlice]], list[LogSlice]] = lambda slices: slices
-        """Filters committed entries before they are applied. A control test corrupts them here."""
+        """Filters committed entries before they are applied. ``test_controls`` corrupts them."""
         self.lives = 0
         self.version = cluster.plan.level
         """The feature level of the version installed on the machine."""
@@ -114,7 +114,7 @@ class Member:
 
     @property
     def is_upgraded(self) -> bool:
-        """Whether the next version is installed (see ``upgrade``)."""
+        """Whether the simulated next version of coord is installed (see ``upgrade``)."""
         return self.version > self._cluster.plan.level
 
     def holds_everything(self, last: int) -> bool:

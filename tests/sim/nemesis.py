@@ -22,8 +22,8 @@ PATIENCE_US: Final = 1_000 * US_PER_MS
 class Nemesis:
     """Injects faults between ``start`` and ``stop``.
 
-    ``done`` counts the faults that had a target, by kind. ``in_phase`` counts those whose phase
-    occurred in time, by phase.
+    ``done`` counts the faults that had a target, by kind. A fault can wait for a *phase*, such as
+    an election. ``in_phase`` counts the faults whose phase occurred in time, by phase.
     """
 
     def __init__(self, cluster: Cluster) -> None:

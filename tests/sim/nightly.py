@@ -39,13 +39,14 @@ from tests.sim.run import SITUATIONS, Result
 from tests.sim.tally import Tally
 
 SCHEDULES: Final = 8_000
-"""Enough runs to reach ``HOURS``, at an average of about 23 simulated seconds each."""
+"""The number of new seeds to run. At about 23 simulated seconds each, they reach ``HOURS``."""
 TWICE: Final = 200
 WILD: Final = 200
 """The number of runs with clock rates outside the supported bounds."""
 DRAWN: Final = 200
 MEASURED: Final = 300
-"""The number of runs under coverage, which is slow. The result is a lower bound.
+"""The number of runs whose line coverage is measured. Measuring is slow, so this is a sample and
+gives a lower bound.
 """
 HOURS: Final = 50.0
 ACKNOWLEDGED_MIN: Final = 100
@@ -86,7 +87,7 @@ def _schedules(night: Night, first: int, count: int, workers: int) -> Tally:
 
 
 def demand_figures(night: Night, tally: Tally, schedules: int) -> None:
-    """Check that the schedules together covered enough time, faults and situations."""
+    """Check that the runs together covered enough time, faults and ``SITUATIONS``."""
     hours, scale = tally.simulated_s / 3600, schedules / SCHEDULES
     night.demand(tally.runs >= schedules, f"{tally.runs} schedules of {schedules}")
     night.demand(hours >= HOURS * scale, f"{hours:.1f} cluster-hours")

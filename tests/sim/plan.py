@@ -53,13 +53,14 @@ MORE_FAULTS: Final = ("tree-lost", "count")
 LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
 """Kinds that ``drawing`` adds for features that level 1 lacks."""
 ROLES: Final = ("any", "leader", "follower", "learner")
-"""The targets of faults. ``n1``, ``n2``, … also name one server. If none matches, any is chosen."""
+"""The values of ``Fault.who``, which can also name a server, such as ``n1``. If no server matches,
+the fault targets a random one."""
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")
 """The phases that a fault can wait for, for up to a second: a leader with uncommitted entries, an
 election, an incoming snapshot, a joint configuration, or a leadership transfer."""
 DIRECTED_PHASES: Final = ("confirming", "installing", "verified")
-"""Phases for targeted tests: a membership change that awaits confirmation, a snapshot that has been
-fully received, and one that has been verified but not yet installed."""
+"""Phases for targeted tests: a membership change that awaits answers from its voters, a snapshot
+that has been fully received, and one that has been verified but not yet installed."""
 PROGRAMS: Final = (
     "register",
     "counter",
@@ -71,9 +72,9 @@ PROGRAMS: Final = (
     "holder",
 )
 MORE_PROGRAMS: Final = ("limited", "directory", "reader", "asker")
-"""Programs that ``drawing`` adds to some plans."""
+"""Client workloads that ``drawing`` adds to some plans."""
 LEVEL_2_PROGRAMS: Final = ("bulk", "user")
-"""Programs that ``drawing`` adds to most plans."""
+"""Client workloads that ``drawing`` adds to most plans."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,12 +130,14 @@ class Knobs:
     """The size above which a revision's watch events are sent in parts."""
     node_writes_in_flight: int = 20_000
     command_bytes: int = 0
-    """A larger write is sent in parts, which needs level 2. Here and below, 0 keeps the server's
-    own values."""
+    """A write larger than this is split over several log entries, which needs feature level 2. Here
+    and below, 0 keeps the server's own values."""
     step_operations: int = 0
-    """A command with more operations is decoded, applied and committed in steps."""
+    """Scales the sizes above which a command is decoded, applied and committed in steps, between
+    which the server can do other work."""
     listed_names: int = 0
-    """A directory with more children is listed in steps, and changes are merged into the list."""
+    """Scales the number of children above which a znode is listed in steps. Changes made meanwhile
+    are merged into the list."""
     slice_end_percent: int = 0
     """The chance that a time slice ends at any one step. See ``time_slices``."""
 
@@ -195,7 +198,8 @@ class Plan:
     disk: DiskConditions = field(default_factory=DiskConditions)
 
     def knobs_in_force(self) -> Knobs:
-        """Level 1 has no writes in parts, and would refuse what exceeds ``command_bytes``."""
+        """Return the knobs, without ``command_bytes`` at feature level 1. That level cannot split a
+        write and would refuse a larger one."""
         return self.knobs if self.level > 1 else replace(self.knobs, command_bytes=0)
 
 

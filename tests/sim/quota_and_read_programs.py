@@ -190,5 +190,5 @@ class Asker:
 
 
 def _question(kind: str, about: object) -> Intent:
-    """Return a query for a ZooKeeper client, which encodes ``kind`` and ignores the request."""
+    """Return a query for a ZooKeeper client, which uses ``kind``. ``WhoAmI`` is a placeholder."""
     return Intent(kind, (about,), rq.WhoAmI())

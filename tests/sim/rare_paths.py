@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("command_bytes", "coord.model.commands:COMMAND_BYTES_MAX", 1),
     ("command_bytes", "coord.model.commands:WRITE_PART_BYTES", 0.5),
-    ("command_bytes", "coord.node.gateway.writes.window:WINDOW_BYTES", 1),  # At most one entry.
-    ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),  # At most one entry.
+    ("command_bytes", "coord.node.gateway.writes.window:WINDOW_BYTES", 1),
+    ("command_bytes", "coord.node.gateway.writes.window:SMALL_BYTES_MAX", 1),
     ("step_operations", "coord.store.apply.batch:STEP_OPERATIONS", 2),
     ("step_operations", "coord.store.apply.long_commands:DECODED_BYTES", 50),
     ("step_operations", "coord.store.apply.long_commands:LONG_COMMAND_BYTES", 100),
@@ -38,8 +38,9 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("listed_names", "coord.node.gateway.reads.listings:LISTED_AT_ONCE", 2),
     ("listed_names", "coord.node.gateway.reads.listings:CHUNK_NAMES", 1),
 )
-"""Each row has a knob, a constant, and the constant's value as a multiple of the knob. A knob of 0
-leaves its constants unchanged."""
+"""Each row has a field of ``Knobs``, a constant, and the constant's value as a multiple of the
+knob. A knob of 0 leaves its constants unchanged. The two limits of the write window are lowered so
+that they do not exceed the size of one log entry."""
 
 PROBES: Final = {
     "write in parts": "coord.store.apply.write_parts:join_parts",
@@ -54,7 +55,8 @@ PROBES: Final = {
     "write waited for the window": "coord.node.gateway.writes.window:Window.wait",
     "watches matched in steps": "coord.node.scheduler:Scheduler.run_alone",
 }
-"""A path is reached when its function is called or, if that is a generator, when it pauses."""
+"""The function that marks each rare path. The path counts as reached when the function is called
+or, for a generator, when it first yields."""
 
 PATHS: Final = (
     *PROBES,
@@ -69,7 +71,7 @@ PATHS: Final = (
     "login refused",
     "role refused",
 )
-"""All rare paths. Those without a probe are counted by ``run``, ``member`` or ``invariants``."""
+"""All rare paths. Those not in PROBES are counted by ``run``, ``member`` or ``invariants``."""
 
 _SCRYPT: Final = "coord.model.passwords:_derive"
 
@@ -93,7 +95,7 @@ def lowered(knobs: Knobs) -> Iterator[None]:
 
 @contextmanager
 def counted(reached: Counter[str]) -> Iterator[None]:
-    """Count in ``reached`` how often each probe fires."""
+    """Count in ``reached`` how often each path in PROBES is reached."""
     with ExitStack() as stack:
         for name, target in PROBES.items():
             _replace(stack, target, _probe(resolve_name(target), name, reached))

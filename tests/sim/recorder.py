@@ -1,4 +1,4 @@
-"""Records the operations and sessions of the client library's session machine in the history.
+"""Records the operations and sessions of the library's ``Session`` state machine in the history.
 
 The library's errors carry no revision. A refused write is recorded with ``UNKNOWN_REVISION``, and
 the checkers rely on the log for it. For a refused read, the revision is taken from the reply.
@@ -81,8 +81,8 @@ class Waiting:
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
         if error.definite:
-            # OK means a numbered write that the state machine refused, or a read that the tree
-            # did. Other definite errors are FAIL.
+            # An error counts as OK if the replicated state decided it, for a write with a sequence
+            # number or a read with a known revision. Other definite errors are FAIL.
             decided = isinstance(error, RequestError) and error.code not in NO_ENTRY
             is_placed = self.op.seq != 0 or self.refused_at != UNKNOWN_REVISION
             outcome = Outcome.OK if decided and is_placed else Outcome.FAIL
@@ -95,7 +95,7 @@ class Waiting:
 
 
 class SessionRecorder:
-    """Records one session machine. Its driver calls ``note`` before and after each call into it."""
+    """Records one ``Session``. Call ``note`` before and after each call into that session."""
 
     def __init__(
         self,
@@ -124,7 +124,7 @@ class SessionRecorder:
         return not self.under_way
 
     def begin(self, kind: str, args: tuple[Any, ...], level: int, behind: Waiter | None) -> Waiting:
-        """Record a new operation. The caller must submit it with the result as its waiter."""
+        """Record a new operation. The caller must submit it with the returned waiter."""
         op = Op(self._process.name, 0, 0, kind, args, level, self._process.kernel.now_us)
         waiting = Waiting(self, op, behind)
         self.waiting[waiting] = None
@@ -141,7 +141,7 @@ class SessionRecorder:
             operation.waiter = waiting
 
     def ended(self, waiting: Waiting, outcome: Outcome) -> None:
-        """Record an outcome. A write with an unknown outcome stays in ``waiting`` for ``note``."""
+        """Record an outcome. If a write's outcome is unknown, ``note`` keeps tracking it."""
         op = waiting.op
         if outcome is not Outcome.INFO or op.kind not in WRITE_KINDS:
             del self.waiting[waiting]
@@ -191,8 +191,8 @@ class SessionRecorder:
     def _note_sent(self) -> None:
         """Mark the operations that were resent after a temporary refusal.
 
-        Such an operation can follow later reads. It may be resent at once with the same sequence
-        number, so only its new xid reveals the retry.
+        Such an operation can take effect after reads that were submitted later. It may be resent at
+        once with the same sequence number, so only its new xid reveals the retry.
         """
         for xid, operation in self._machine._pending.items():
             waiting = operation.waiter

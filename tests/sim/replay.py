@@ -55,7 +55,7 @@ class Replay:
         return opened <= revision < self.ended.get(session, 1 << 62)
 
     def heard_by(self, path: str, mode: int) -> Heard:
-        """Return the events that a stream on ``path`` would receive from the whole log."""
+        """Return the events that a watch on ``path`` would receive from the whole log."""
         heard: list[tuple[int, tuple[object, ...]]] = []
         below = path if path == "/" else f"{path}/"
         for revision, change in self.changes:

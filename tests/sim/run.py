@@ -123,7 +123,7 @@ def run_plan(
 ) -> Result:
     """Inject the plan's faults, heal the cluster, wait for convergence and run the checkers.
 
-    ``alter`` receives the cluster before it starts, so that a control test can break it.
+    ``alter`` receives the cluster before it starts, so that a test can break it on purpose.
     """
     trace = Trace(sink)
     result = Result(plan)

@@ -33,7 +33,7 @@ from tests.sim.plan import (
 FAULT_MS: Final = (4_000, 12_000)
 FAULTS_MAX: Final = 20
 FAULTS_LEAST: Final = (0, 4, 8)
-"""The minimum numbers of faults to choose from. Without one, Hypothesis prefers short lists."""
+"""The choices for a plan's minimum number of faults. Hypothesis otherwise prefers short lists."""
 LENGTH_MS_MAX: Final = 3_000
 DIGIT_BITS: Final = 6
 KINDS: Final = (*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS)

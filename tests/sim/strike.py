@@ -20,7 +20,7 @@ Cut = list[tuple[str, str]]
 
 
 class Strike:
-    """The argument of a fault function. ``stream`` is its own, so other faults do not affect it."""
+    """The argument of a fault function. No other fault draws from its random ``stream``."""
 
     def __init__(self, cluster: Cluster, fault: Fault) -> None:
         self.cluster = cluster

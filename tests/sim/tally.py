@@ -25,7 +25,7 @@ class Tally:
         self.faults: Counter[str] = Counter()
         """For each kind of fault, the number of runs in which it took effect."""
         self.reached: Counter[str] = Counter()
-        """For each situation, the number of runs that reached it."""
+        """For each of ``SITUATIONS``, the number of runs that reached it."""
         self._started_s = time.monotonic()
 
     def add(self, result: Result) -> None:

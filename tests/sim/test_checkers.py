@@ -192,8 +192,8 @@ def test_the_search_gives_up_in_time() -> None:
     [("/a has children", True), ("/a has 2 children", False), ("/b has children", False)],
 )
 def test_a_repeated_error_may_differ_only_by_redaction(message, is_same):
-    """A repeated error may omit figures, because the caller may have lost READ in the meantime. Any
-    other difference is reported."""
+    """The error for a resent write may omit details, such as the number of children, because the
+    client may have lost READ permission in the meantime. Any other difference is reported."""
     history, again = _sent_again()
     again.op.code, again.op.body = -111, ("/a has 1 children", None)
     history.repeats[:] = [Repeat(again.op, -111, again.revision, (message, None))]

@@ -1,4 +1,4 @@
-"""Tests of plans that Hypothesis generates. The simulated ones are the same on every run, whereas
+"""Tests of plans that Hypothesis generates. These tests simulate the same plans every time, whereas
 ``make sim`` draws new ones."""
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.sim.strategies import plans
 pytestmark = pytest.mark.long
 
 EXAMPLES: Final = 25
-"""Few, because each example simulates a whole cluster. ``make sim`` continues the search."""
+"""The number of plans to run. It is small because each simulates a whole cluster."""
 
 _settings = settings(
     deadline=None,

@@ -103,8 +103,8 @@ def test_a_broken_hold_is_named(spoil: Callable[[Handmade], None], rule: str) ->
 
 
 def test_clocks_beyond_their_bounds_leave_only_the_token() -> None:
-    """Acting on a lost hold is not reported if clocks were out of bounds, because mutual exclusion
-    is not guaranteed then."""
+    """Acting on a lost hold is not reported if clocks drifted more than is supported, because
+    mutual exclusion is not guaranteed then."""
     made = _legal()
     _acts_too_late(made)
     made.history.clocks_within_bounds = False

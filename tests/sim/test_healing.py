@@ -62,7 +62,7 @@ def test_the_others_are_out_of_reach() -> None:
 
 
 def test_a_leader_deposed_in_peace_is_noticed() -> None:
-    """``healthy-leaders-stay`` fails if a spurious stall makes a healthy leader step down."""
+    """``healthy-leaders-stay`` fails if a healthy leader steps down, here after a faked pause."""
     cluster = _cluster(3, 0)
     settled = Settled(cluster)
     settled.check()

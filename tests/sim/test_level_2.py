@@ -24,7 +24,7 @@ FAULTS = (
 @pytest.mark.parametrize("seed", [1, 2])
 def test_every_checker_holds(seed):
     """All checkers pass when the client library, a ZooKeeper client and a native client send writes
-    in parts while leaders fail."""
+    that span several log entries while leaders fail."""
     plan = Plan(seed, level=FEATURE_LEVEL, clients=4, zookeeper_every=2, faults=FAULTS)
     plan.programs, plan.library_every = ("bulk", "bulk", "bulk", "user"), 3
     plan.knobs = Knobs(command_bytes=3_000, step_operations=2, listed_names=2)

@@ -62,7 +62,7 @@ def test_what_no_plan_has_is_refused(data: dict[str, object]) -> None:
 
 def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
     """Every fault and phase has an implementation, and the seeds draw every role and every fault
-    and phase that is not reserved for directed plans."""
+    and phase that is not reserved for targeted tests."""
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
     assert set(TABLE) == {*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS}

@@ -20,7 +20,8 @@ SMALL: Final[dict[str, Any]] = {
     "fault_ms": 5_000,
 }
 CUT_OFF_MS: Final = 4_500
-"""Long enough for an isolated node to notice that it has no quorum, and for clients to see it."""
+"""How long a server stays isolated. In this time it notices that it has no quorum, and its clients
+see that too."""
 ONE, ALL = 1, 0
 """Values of ``pick`` with which an upgrade applies to the named server, or to all in turn."""
 PLANS: Final[dict[str, dict[str, Any]]] = {
@@ -89,7 +90,7 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
             Fault(900, "wipe", "n3"),  # It receives a snapshot from the older version.
             Fault(2_000, "upgrade", length_ms=600, pick=ALL),
             Fault(4_500, "kill", "leader"),
-            Fault(5_200, "wipe", "follower"),  # It receives a snapshot with both row widths.
+            Fault(5_200, "wipe", "follower"),  # It receives old and new session rows.
             Fault(6_200, "power-all"),
         ),
     },

@@ -1,4 +1,4 @@
-"""What the recorder writes down for a library client is enough for the checkers."""
+"""The recorder keeps enough of the client library's operations for the checkers to verify them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.sim.run import run_plan
 
 @pytest.mark.simulation
 def test_a_refused_read_is_compared_with_the_model():
-    """The library's errors have no revision, so a wrong NoNode or NoAuth went unnoticed."""
+    """A wrong NoNode or NoAuth is reported, although the library's errors carry no revision."""
     clusters = []
     plan = Plan(1, nodes=1, clients=1, library_every=1, programs=("tree",), fault_ms=500)
     assert run_plan(plan, alter=clusters.append).problems == []

@@ -85,7 +85,8 @@ def _applied_twice(made: Handmade) -> None:
 
 
 def _one_number_executed_twice(made: Handmade) -> None:
-    """Log a numbered transaction twice without a session, the only kind that the model repeats."""
+    """Log a transaction twice with one sequence number. It has no session, because the model would
+    otherwise skip the duplicate."""
     fields = (MULTI, 0, 0, 1, 0, None, ((SET, "/r", b"3", -1),))
     made.history.log += [entry(made.model.index + step, fields) for step in (1, 2)]
 

@@ -107,7 +107,7 @@ def test_shrinking_ends_with_its_budget() -> None:
 
 
 def test_a_kept_plan_is_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A failed plan is saved with its finding, in a file that loads like a regression file."""
+    """A failed plan is saved with its problem, in a file that loads like a regression file."""
     monkeypatch.setattr(keeping, "FAILED", tmp_path / "failed")
     plan = replace(draw(7), faults=KILLS)
 

@@ -1,7 +1,7 @@
 """Simulates clusters from fixed seeds, checking invariants after each event and the history last.
 
 A failure prints the command that replays it. Plans that have failed are saved in ``regressions/``
-with their findings, and run first.
+with a description of the bug, and run first.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from tests.sim.run import Result, run_plan
 SEEDS: Final = range(1, 501)
 SEEDS_PER_TEST: Final = 5
 SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
-"""CI sets the variable because it has time for only some of the seeds."""
+"""The seeds to run. CI has time for only some, so it sets COORD_SIM_SEEDS."""
 SEEDS_COUNTED: Final = SEEDS_RUN[:100]
-"""The seeds whose rare paths are counted. They share a worker, so that their results are reused."""
+"""The seeds whose rare paths are counted. They run in one process, to reuse their results."""
 COUNTED: Final = pytest.mark.xdist_group("counted-seeds")
 ACKNOWLEDGED_MIN: Final = 100
 """The number of operations that each run must complete despite its faults. A run in which nothing

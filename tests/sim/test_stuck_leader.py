@@ -25,7 +25,7 @@ from tests.sim.tuned import in_force
 
 USUAL_US: Final = 2 * US_PER_S
 SUCCEEDED_WITHIN_US: Final = 3 * US_PER_S
-"""The guaranteed bound: 2 s until the leader steps down, plus an election."""
+"""The time allowed to replace a stuck leader: 2 s until it steps down, plus an election."""
 STUCK_US: Final = 60 * US_PER_S
 
 

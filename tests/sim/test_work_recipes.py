@@ -69,7 +69,8 @@ def test_double_barrier_keeps_rounds_apart(sim):
     sim.until_more(rounds)
     assert below(sim.stop(), "/b") == ["/b/round"]
     assert max(map(len, rounds.values())) == 3
-    # Every participant takes a sequence number, even if it never learns of its admission.
+    # A round is named by the last sequential znode that it admits. Every participant creates one,
+    # even if it never learns of its admission.
     assert all(later - earlier >= 3 for earlier, later in itertools.pairwise(sorted(rounds)))
 
 
@@ -139,7 +140,7 @@ def test_a_partition_has_one_owner(sim):
     tokens = collections.defaultdict(int)
 
     async def work(partition):
-        # A task that is still stopping counts, unless its session may have expired.
+        # A task that is still stopping counts as an owner, unless its session may have expired.
         assert not any(map(has_session, working[partition.name]))
         assert partition.token > tokens[partition.name]
         tokens[partition.name] = partition.token

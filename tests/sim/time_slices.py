@@ -1,6 +1,7 @@
 """Ends a server's time slices at random steps.
 
-The simulated clock stands still inside a callback, so no slice would ever end by itself.
+A server does long work in steps, and yields to its event loop when a time slice ends. The simulated
+clock stands still inside a callback, so no slice would ever end by itself.
 """
 
 from __future__ import annotations

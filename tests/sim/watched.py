@@ -1,4 +1,4 @@
-"""A RaftNode that reports the driver's calls to the invariant checkers."""
+"""A RaftNode that reports the server's calls into it to the invariant checkers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NODES_MAX: Final = 64
 
 
 class WatchedNode(RaftNode):
-    """Replaces ``core`` and shares its state. Any method may raise InvariantViolation."""
+    """Replaces the node ``core`` and shares its state. Any method may raise InvariantViolation."""
 
     def __init__(self, core: RaftNode, key: Key, invariants: Invariants) -> None:
         self._raft = core._raft

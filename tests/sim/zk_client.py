@@ -295,7 +295,7 @@ class ZkClient:
     # --- requests -------------------------------------------------------------------------------
 
     def hurry(self) -> None:
-        """Limit all pauses, including the current one, to HURRY_MS."""
+        """Limit the pauses between requests, including the current pause, to HURRY_MS."""
         self.think_ms = min(self.think_ms, HURRY_MS)
         if self._pump_due and self.process.alive:
             self.process.call_soon(self._send_next)

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from tests.sim.programs import Intent
 
 MADE_UP: Final = 1 << 62
-"""The bit that marks a local session id, which a server without a quorum issues."""
+"""The bit that marks a session id as unreplicated, issued by a server without a quorum."""
 KEEPS: Final = 0.3
-"""The probability that a client reconnects with such an id, although no server stores it."""
+"""The probability that a client reconnects with a MADE_UP id, although no server stores it."""
 TAKES_BACK: Final = 0.3
 
 

@@ -1,4 +1,4 @@
-"""Converts programs' intents to ZooKeeper requests, and the replies to the history's format."""
+"""Converts each ``Intent`` to a ZooKeeper request, and each reply to the history's format."""
 
 from __future__ import annotations
 

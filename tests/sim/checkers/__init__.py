@@ -8,7 +8,7 @@
 - ``watches``: watchers receive every change once, in order and before any reply that shows it.
 - ``fencing``: a lock has one holder at a time, and its tokens increase.
 - ``counts``: servers report the right number of znodes.
-- ``accounts``: changes of users, roles and tokens happen once, and logins follow them.
+- ``accounts``: changes of users, roles and tokens happen once, and logins reflect them.
 
 Each violation begins with ``checker/rule: ``. These names must stay stable, because a planted bug
 counts as detected only if a named rule fails. An arbitrary exception does not count.

@@ -1,4 +1,4 @@
-"""Checks that changes of users, roles and tokens are linearizable, and that logins follow them.
+"""Checks that changes of users, roles and tokens are linearizable, and that logins reflect them.
 
 Requests and logins are compared with the versions of the accounts in the replayed log. The rules:
 
@@ -24,7 +24,7 @@ from tests.sim.replay import Replay, replay_of
 CONNECTION_LOST: Final = -4
 AUTH_FAILED: Final = -115
 _DECIDED: Final = (NO_NODE, NODE_EXISTS, BAD_ARGUMENTS)
-"""Refusals that depend on the accounts. Others, such as "not ready", only promise no effect."""
+"""Refusals that depend on the accounts. Others, such as "not ready", can occur at any time."""
 _LISTED: Final = {
     "users": ("name", "roles"),
     "roles": ("name", "grants"),
@@ -122,7 +122,8 @@ def _check_logins(history: History, replay: Replay) -> Iterator[str]:
     """Check each login against the accounts that its server may have had.
 
     A server without a leader uses its local state, which may be stale but includes the entry that
-    attached the session. A refusal is thus wrong only if the credential was valid ever since then.
+    attached the session. A refusal is thus wrong only if the credential was valid in every version
+    from that entry until the reply.
     """
     for login in history.logins:
         if login.code == OK and replay.proven_by(login) is None:

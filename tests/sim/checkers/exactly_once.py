@@ -44,7 +44,11 @@ def _check_repeats(history: History) -> Iterator[str]:
 
 
 def _same_body(op, again) -> bool:
-    """Error messages omit figures unless the caller has READ, which can change between replies."""
+    """Whether both replies have the same body, apart from redaction.
+
+    An error message omits details, such as the number of children, unless the client may read the
+    znode. That permission can change between the replies.
+    """
     if op.body == again.body:
         return True
     if not (op.code and op.body and again.body):
@@ -84,8 +88,8 @@ def _check_fates(history: History) -> Iterator[str]:
 
 
 def check_counter(history: History, path: str, final: int) -> list[str]:
-    """Check that the final value counts all acknowledged increments, and at most the unknown ones
-    in addition.
+    """Check that the final value counts all acknowledged increments, and in addition at most those
+    whose outcome is unknown.
 
     An increment sets ``path`` to the value read plus one, conditional on the version read, so each
     success adds exactly one.

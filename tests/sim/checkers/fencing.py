@@ -1,11 +1,12 @@
 """Checks mutual exclusion and fencing tokens of locks and elections.
 
-The holds that clients recorded are compared with the holder znodes in the replayed log. The rules:
+The holds that clients recorded are compared with the replayed log, in which each grant creates a
+znode named ``holder`` below the lock. The rules:
 
 - ``grant``: a token is the revision that created a holder znode, and only one hold has it.
 - ``order``: a hold that was requested after another was granted has the greater token.
 - ``alone``: no client acts on a hold after its holder znode was deleted. This is checked only if
-  the clocks stayed within their bounds.
+  clock drift stayed within the supported bounds.
 - ``guard``: a guarded write is never accepted after one with a greater token.
 - ``sighting``: a holder that a client observed has the session, data and token of a real grant.
 - ``orphan``: no holder or contender znode remains after all clients have finished.
@@ -96,9 +97,9 @@ def _check_order(holdings: list[Holding]) -> Iterator[str]:
 
 
 def _check_alone(history: History, grants: dict[tuple[str, int], _Grant]) -> Iterator[str]:
-    """A client may act on a hold only until some node applies the deletion of its holder znode.
+    """A client may act on a hold only until a server applies the deletion of its holder znode.
 
-    From then on, that node may have told the next contender that it holds the lock.
+    From then on, that server may have told the next contender that it holds the lock.
     """
     if not history.clocks_within_bounds:
         return

@@ -28,13 +28,15 @@ from tests.sim.zk_watches import KINDS, STANDING, table_of
 PERSISTENT: Final = 1
 WANTED: Final = {"data": (CREATED, DELETED, DATA), "child": (CHILDREN, DELETED)}
 TABLE: Final = {"data": "data", "exist": "data", "child": "child"}
-"""Data and exist watches share a table, so a path has at most one watch of these two kinds."""
+"""The table in which the checker tracks each kind of one-shot watch. Data and exist watches share a
+table, so a path has at most one watch of these two kinds."""
 MODES: Final = {name: mode for mode, name in STANDING.items()}
 NEVER: Final = 1 << 62
 
 
 class Timeline:
-    """The events that each kind of watch on a path should get, cached for one history."""
+    """The events that each kind of watch on a path should get, computed from one run's replayed log
+    and cached."""
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay

@@ -53,7 +53,8 @@ def check_log(log: list[Committed]) -> list[str]:
 
 
 Executed = dict[tuple[int, int, int], Answer]
-"""The writes that the log executed, successfully or with an error, by (session, epoch, seq)."""
+"""The writes that the log executed, successfully or with an error, by (session, epoch, seq). The
+epoch counts how often the session's sequence numbers have restarted."""
 
 
 def _replay(history: History) -> tuple[Executed, list[str]]:
@@ -163,7 +164,8 @@ def _told(op: Op, answer: Answer) -> bool:
 def _check_invoked(history: History, executed: Executed) -> list[str]:
     """Each executed write must have been sent once by its session, with the same arguments.
 
-    The exception is a close: a server may close a session whose client left before learning of it.
+    The exception is a close: a server may close a new session whose client left before it received
+    the session id.
     """
     asked: dict[tuple[int, int], Op] = {}
     problems = []

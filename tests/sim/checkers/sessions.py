@@ -127,7 +127,7 @@ def _check_not_early(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _check_in_time(history: History, replay: Replay) -> Iterator[str]:
-    """A session must end in time if its client has died or never learned of it."""
+    """A session must end in time if its client has died or never received the session id."""
     for session, opened in replay.opened.items():
         life = history.sessions.get(session)
         gone_us = history.applied_us[opened] if life is None else life.gone_us

@@ -57,7 +57,8 @@ class _Expected:
         key = (path, mode)
         if key not in self._heard:
             heard = self._heard[key] = self._replay.heard_by(path, mode)
-            # A resumed stream skips the events of a znode that an ACL has hidden since.
+            # Do not require the events of a znode that an ACL makes unreadable at a later revision,
+            # because a resumed stream skips them.
             hidden_at = self._replay.hidden_at
             heard.revisions = [
                 revision
@@ -94,7 +95,10 @@ class _Stream:
         return [f"watches/newer-state: {self.name}: a reply at {revision} before event {owed}"]
 
     def is_compacted(self, compactions: set[int]) -> bool:
-        """Whether a resume between the last event and the next one was refused as compacted."""
+        """Whether compaction prevented a resume between the last event and the next one.
+
+        ``compactions`` has the revisions from which a resume was refused.
+        """
         owed = self._heard.after(self.told)
         return any(self.newest <= compacted < owed for compacted in compactions)
 

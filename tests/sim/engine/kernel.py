@@ -48,7 +48,7 @@ class Event:
 
 
 class Target(ABC):
-    """The kernel's view of a process, which decides whether its events run, wait or are dropped."""
+    """The state of a process that decides whether its events run, wait or are dropped."""
 
     def __init__(self, name: str) -> None:
         self.name = name

@@ -1,6 +1,7 @@
 """The simulated network, which connects processes by reliable, ordered streams like TCP's.
 
-A stream carries *items*, such as bytes or a peer's hello. It has the failure modes of TCP:
+A stream carries *items*, such as bytes or a peer's handshake message, over a *path* in each
+direction. It has the failure modes of TCP:
 
 - Items are delayed.
 - A reset may lose the last items in flight in either direction.

@@ -1,9 +1,10 @@
 """A node's ``Transport`` over the simulated network.
 
 It behaves like ``coord.node.peers.transport``. A node sends messages on the streams that it dialled
-and receives them on those that it accepted. Both sides send a hello when they connect and whenever
-its content changes. The real roster decides which peers are admitted, and the real codec encodes
-the batches. Probes for duplicate identities, bounded queues and TLS are not simulated.
+and receives them on those that it accepted. Both sides send a hello, which describes the sender,
+when they connect and whenever its content changes. The real ``Roster`` decides which peers are
+admitted, and the real codec encodes the batches of messages. Probes for duplicate identities,
+bounded queues and TLS are not simulated.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ class SimTransport:
         self._incoming.clear()
 
     def settled(self) -> None:
-        """Announce that a committed membership lists this node, so that it is no longer empty."""
+        """Announce that a committed membership lists this node, which clears ``Hello.empty``."""
         self.introduce(replace(self._own, empty=False))
 
     def introduce(self, own: Hello) -> None:
@@ -197,7 +198,7 @@ class SimTransport:
         if old is not None:
             old.end.close()
         self._incoming[int(hello.node_id)] = link
-        # Defer the report, so that nothing the node sends in response precedes its hello.
+        # Report the link later, so that no message of this node overtakes the hello below.
         self._process.call_soon(lambda: self._report_up(link))
         return replace(self.own, to=hello.node_id)
 

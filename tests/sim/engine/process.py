@@ -18,8 +18,8 @@ PPM: Final = 1_000_000
 class ProcessClock:
     """The monotonic and wall clocks of one machine. Implements ``coord.node.ports.Clock``.
 
-    Both run faster than true time by ``rate_ppm`` parts per million. Changing ``wall_offset_ms``
-    steps the wall clock.
+    Both run faster than true time, which is the kernel's, by ``rate_ppm`` parts per million.
+    Changing ``wall_offset_ms`` steps the wall clock.
     """
 
     def __init__(self, kernel: Kernel, *, rate_ppm: int = 0, boot_ms: int = 0) -> None:
@@ -31,7 +31,7 @@ class ProcessClock:
         self._since_us = 0
         self._elapsed_by_then_us = 0
         self._read_us = -1
-        """The true time at which ``_read_ms`` was cached. Most events read the clock repeatedly."""
+        """The kernel's time when ``_read_ms`` was cached. Most events read the clock repeatedly."""
         self._read_ms = 0
 
     @property
@@ -78,7 +78,7 @@ class Process(Target):
         self.kernel = kernel
         self.clock = clock or ProcessClock(kernel)
         self.on_death: list[Callable[[bool], None]] = []
-        """Called in order with ``power`` on every crash. The list is kept across restarts."""
+        """Called in order on every crash, with True for a power loss. Kept across restarts."""
 
     def start(self) -> None:
         assert not self.alive

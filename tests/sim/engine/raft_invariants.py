@@ -231,7 +231,8 @@ class ClusterChecker:
     # Events --------------------------------------------------------------------------------
 
     def ticked(self, key: Key) -> None:
-        """Check that a leader does not stay stuck, isolated, removed or in a transfer.
+        """Check that a leader steps down in time if it cannot commit, is isolated or was removed,
+        and that a leadership transfer ends in time.
 
         Call this after each tick, following ``after``.
         """
@@ -422,8 +423,9 @@ class ClusterChecker:
 
     def _check_commit(self, key: Key, view: _View, raft: Raft) -> None:
         log, commit = raft.log, raft.log.commit
-        # A leader advances its commit index by counting replicas, and so must the first node to
-        # know of a commit. That is safe only for an entry of its own term (Raft §5.4.2).
+        # A leader advances its commit index by counting replicas. The first node to know of a
+        # commit must have counted too, even if it no longer leads. Counting is safe only for an
+        # entry of its own term (Raft §5.4.2).
         if raft.is_leader or commit > self.committed_to:
             require(
                 log.term(commit) == raft.term,

@@ -1,7 +1,7 @@
 """Independent, named random number generators derived from one seed.
 
 An extra draw from one stream, for example for a new fault, does not change the numbers that the
-other streams produce. The rest of the simulation thus stays comparable.
+other streams produce. Runs before and after such an addition thus stay comparable.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ class Trace:
 
     @property
     def is_watched(self) -> bool:
-        """Whether there is a sink. Without one, callers need not format notes."""
+        """Whether there is a sink. Without one, callers can skip ``note`` and its formatting."""
         return self._sink is not None
 
     def note(self, time_us: int, actor: str, text: str) -> None:

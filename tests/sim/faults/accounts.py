@@ -26,7 +26,7 @@ FIRST_CHANGES: Final[tuple[dict[str, Any], ...]] = (
 
 
 def ask(cluster: Cluster, node: int, arguments: dict[str, Any]) -> AccountRequest:
-    """Send a change or a listing to one server, and record it in the history."""
+    """Ask one server to change or list accounts, and record the request in the history."""
     request = AccountRequest(arguments, cluster.kernel.now_us)
     cluster.history.account_requests.append(request)
 

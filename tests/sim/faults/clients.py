@@ -16,7 +16,7 @@ from tests.sim.strike import Strike
 
 CLIENTS_LEFT_MIN: Final = 2
 NUMBERS_ASKED: Final = 4
-"""``_fates`` goes back this many sequence numbers from a session's last write."""
+"""``_fates`` asks about a session's last write and this many writes before it."""
 SESSIONS_ASKED: Final = 12
 """``_fates`` chooses among this many of the most recently opened sessions."""
 

@@ -50,7 +50,8 @@ def _tree_lost(strike: Strike) -> None:
 
 
 def _full(strike: Strike) -> None:
-    """Leave less free space than the reserve, sometimes so little that the reserve is released."""
+    """Fill one server's disk until it refuses writes, and sometimes until it also releases its
+    reserved space."""
     member = strike.whom()
     if member.store is None:
         strike.in_vain = True
@@ -61,7 +62,7 @@ def _full(strike: Strike) -> None:
     def empty() -> None:
         member.disk.free_bytes = FREE_BYTES
 
-    # The space guard checks only every few MiB or 256 calls, so force a check now.
+    # The server measures its free space only now and then, so make it measure now.
     member.store.space.look()
     member.reached("full disk refused writes")
     strike.later(empty)
@@ -70,7 +71,7 @@ def _full(strike: Strike) -> None:
 def _tree_error(strike: Strike) -> None:
     """Fail all tree commits and snapshot writes on one server.
 
-    Applying stalls, and a leader steps down if the stall lasts long enough.
+    The server stops applying entries, and a leader steps down if the stall lasts long enough.
     """
     member = strike.whom()
     error = StorageError("tree: Input/output error")

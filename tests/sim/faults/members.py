@@ -40,7 +40,7 @@ def _snapshot(strike: Strike) -> None:
 
 
 def _add(strike: Strike) -> None:
-    """Add a spare server as a learner."""
+    """Add a spare server, which runs outside the cluster, as a learner."""
     spare = _spare(strike)
     strike.in_vain = not spare
     if spare:
@@ -103,7 +103,7 @@ def _replace(strike: Strike) -> None:
 
 
 def _upgrade(strike: Strike) -> None:
-    """Restart one server with the next version, or all servers one after another."""
+    """Restart one server, or all in turn, with the simulated next version (see ``upgrade``)."""
     ids = [strike.whom().id]
     if strike.stream.randrange(2):
         ids = strike.ids()
@@ -150,7 +150,7 @@ def _count(strike: Strike) -> None:
 
 
 def _drop_history(strike: Strike) -> None:
-    """An operator drops all history, or the older part of it."""
+    """Drop the cluster's retained history of changes, or its older part, as an operator would."""
     member = strike.whom()
     node = member.node
     if node is None or member.process.paused:

@@ -24,7 +24,7 @@ LOSSY_PPM: Final = 200_000
 
 
 def cut(strike: Strike, pairs: Cut) -> None:
-    """Cut these directions, and heal them when the fault ends."""
+    """Cut the (from, to) links in ``pairs``, and heal them when the fault ends."""
     network = strike.cluster.network
     _each(network.cut, pairs)
     strike.later(partial(_each, network.heal, pairs))
