@@ -71,7 +71,7 @@ class _Proposal(NamedTuple):
 
 
 class AccountAdmin:
-    """Proposes one change at a time, since concurrent ones would only conflict."""
+    """Proposes one change at a time, since concurrent ones would fail the version check."""
 
     def __init__(
         self, context: Context, hashing: HashQueue, random_bytes: Callable[[int], bytes]
@@ -242,7 +242,8 @@ class AccountAdmin:
 
 
 def _steps(sized: Generator[int, None, list[Edit]]) -> Steps[list[Edit]]:
-    """Drop the size that each step yields, which the scheduler would take for a delay."""
+    """Run ``sized``, but yield None instead of its numbers, which the scheduler would interpret as
+    milliseconds to sleep."""
     while True:
         try:
             next(sized)

@@ -1,7 +1,8 @@
 """Serves the requests of ``coord doctor`` and ``coord top``.
 
 A server also fetches these reports from its peers, for clients that cannot reach every member. A
-peer sends its full report, and the server that the client is connected to filters it.
+peer sends its full report, and the server that the client is connected to removes what the client
+may not see.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ if TYPE_CHECKING:
 BASELINE_MS: Final = 5 * 60_000
 """Diagnostics cover the last one to two of these periods, so that a solved problem disappears."""
 REUSE_MS: Final = 1_000
-"""Measuring usage visits every session and connection, so it is done at most this often."""
+"""Measuring how much of each limit is in use visits every session and connection, so it is done at
+most this often."""
 INTERVAL_MS_MAX: Final = 3_600_000
 REPORTS: Final = frozenset({rq.DIAGNOSTICS, rq.ACTIVITY})
 

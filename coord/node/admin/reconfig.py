@@ -36,7 +36,8 @@ PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
 _IN_FORCE_MS_MAX: Final = 10_000
 _PROMOTION_MS_MAX: Final = 2_000
-"""How long the reply waits for a running server to catch up, to list it as a participant."""
+"""How long the reply waits for a new, running server to catch up and be promoted, so that the reply
+can list it as a participant."""
 _LOOK_MS: Final = 50
 _CLIENT_PORT: Final = "2181"
 _HOST: Final = r"(?:\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)"
@@ -74,7 +75,7 @@ class Reconfigurer:
 
     def _checked(self, conn: Connection, request: rq.Reconfig) -> dict[str, Any]:
         """Validate a request and return the arguments of its MEMBER_CHANGE. The checks are in
-        ZooKeeper's order: the version, the arguments, and then the caller's permission."""
+        ZooKeeper's order: the version, the arguments, and then the client's permission."""
         if not self._is_allowed:
             raise ReconfigDisabledError("reconfig is disabled on this server")
         reader = self._admin.reader

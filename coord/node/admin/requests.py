@@ -81,20 +81,22 @@ if TYPE_CHECKING:
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 LOG_TAIL_ENTRIES_MAX: Final = 2_000
-"""Each entry can be an entry batch of its own, which is read and decoded separately."""
+"""The most entries in one LOG_TAIL reply. The byte limit is not enough, because each entry may be
+in an entry batch of its own, which is read and decoded separately."""
 BACKUP_READ_BYTES: Final = 512 * 1_024
 SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_ROWS_AT_ONCE: Final = 500
-"""Rows handled in one step. A page can be far longer, because it includes all changes that one
-transaction made to the znode."""
+"""The history rows that are handled before yielding to the event loop. A page can be far longer,
+because it includes all changes that one transaction made to the znode."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 """The bytes of large transactions that one page searches for the znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
 """The bytes of values on one page. The page ends with the revision that exceeds this."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
-"""The bytes of stored ACLs that are read for one page, before the size of their ids is known."""
+"""A page ends once its encoded ACLs exceed this size. The ids in a long ACL count towards
+HISTORY_BYTES_MAX only later, once the ACL is decoded."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``
@@ -212,7 +214,8 @@ class Admin:
     def call_in_steps(
         self, conn: Connection, xid: int, request: rq.Admin
     ) -> Generator[None, None, None]:
-        """``call``, with pauses for long ACLs and in the search for a page of history."""
+        """Like ``call``, but yields to the event loop during slow work, such as loading a long ACL
+        or searching history."""
         if request.op == rq.HISTORY and not conn.needs_login and _has_before(request.arguments):
             arguments = request.arguments
             try:
@@ -223,7 +226,7 @@ class Admin:
                 return
             request = request._replace(arguments={**arguments, "before": before})
             if len(path) > REMEMBERED_MAX:
-                yield  # Each change that was searched holds the path twice.
+                yield  # The search was slow, as each change stores this long path twice.
         if conn.needs_login or request.op not in self._stepped:
             self.call(conn, xid, request)
             return
@@ -239,8 +242,9 @@ class Admin:
     def _ask_leader_as_user(
         self, conn: Connection, xid: int, request: rq.Admin, is_current: bool
     ) -> None:
-        """Authorize and forward a user's request after a read round. The leader does not check
-        permissions, so they must be checked here against current accounts."""
+        """Authorize and forward a user's request once this server has caught up with the leader.
+        The leader does not check permissions, so they must be checked here against current
+        accounts."""
         try:
             if not is_current:
                 raise NotLeaderError("this server cannot confirm the user's roles; try again")
@@ -317,7 +321,7 @@ class Admin:
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
-            self._features.require_upgraded(leader)  # An older one does not know the operation.
+            self._features.require_upgraded(leader)  # An older leader lacks this operation.
         self.calls.ask(conn, leader, request, done, as_leader=True)
 
     def lost(self, conn: Connection) -> None:
@@ -441,7 +445,7 @@ class Admin:
         return [data]
 
     def _do_log_tail(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        """Return a page of applied log entries, starting at an index, for checkers and mirrors."""
+        """Return a page of applied log entries, starting at the index ``from``."""
         del conn
         log, applied = self._store.log, self._store.machine.applied_index
         first = Index(_integer(arguments, "from"))
@@ -487,7 +491,7 @@ class Admin:
         """Return a value for ``before`` that selects the same page but lets ``history`` find it
         quickly.
 
-        Nothing is searched for a caller who may not read the znode. Raises BadArgumentsError,
+        Nothing is searched for a client that may not read the znode. Raises BadArgumentsError,
         NoAuthError.
         """
         authorization.require_role(path, READ, who)
@@ -524,8 +528,9 @@ class Admin:
             if today is None:
                 return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        # As in ``visible_acl``, password hashes need ADMIN under the latest ACL too. It is checked
-        # before the next pause, because the tree can change then. Only history is read after that.
+        # The password hashes in an old ACL are shown only if both that ACL and the latest one give
+        # ADMIN, as in ``visible_acl``. The latest is checked before the next ``yield``, during
+        # which the tree can change. Only history is read after that.
         is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
         head = self.reader.last_revision(path)
         past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
@@ -662,7 +667,8 @@ def _checking_arguments(op: int) -> Iterator[None]:
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
-    """A reply's first field, encoded in steps if its znodes' states have many identities."""
+    """Return ``field``, the first field of a reply. If the znode ``states`` in it have many ACL
+    entries and writer identities, encode it here, yielding to the event loop meanwhile."""
     counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
     if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
         return (yield from packed_in_steps(field))
@@ -678,8 +684,9 @@ def _page(
 ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
     """Return a page of rows, and the ``before`` of the next page or 0 at the end.
 
-    All changes that one revision made to the path are on one page. ACLs stay packed, and the caller
-    must count the size of the ids in long ones.
+    All changes that one revision made to the path are on one page. ACLs stay encoded. The ids in
+    long ones do not count towards the page's size here, so ``Admin.history`` counts them and may
+    shorten the page.
     """
     rows: list[dict[str, Any]] = []
     size = acl_bytes = 0
@@ -718,7 +725,7 @@ def _redacted(acl: tuple[Acl, ...]) -> Generator[None, None, tuple[Acl, ...]]:
 
 
 def _shown(row: dict[str, Any]) -> dict[str, Any]:
-    """A row without the password hashes of its writer."""
+    """Return a history row with the password hashes removed from its writer's identities."""
     return {**row, "who": row["who"] and user_names(row["who"])}
 
 

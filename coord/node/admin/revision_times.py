@@ -52,7 +52,8 @@ def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
     before, after = _row_up_to(journal, revision), _row_after(journal, revision)
     if before is None or after is None:
         return revision
-    # A new leader's first entry has no row, so adjacent rows have the same leader.
+    # A new leader's first entry has no row, so rows with consecutive revisions have the same
+    # leader, and a jump in their offset means that its clock was changed.
     is_adjacent = after.revision == before.revision + 1
     has_jumped = is_adjacent and abs(_offset_ms(after) - _offset_ms(before)) > SKEW_MS
     is_exact = abs(_offset_ms(newest) - _offset_ms(oldest)) <= SKEW_MS

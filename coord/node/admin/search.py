@@ -1,7 +1,7 @@
 """Searches the paths and values of a subtree for a substring, ignoring case, a page at a time.
 
 The server keeps nothing between pages, so a client cancels a search by not asking for the next one.
-A path matches if the caller could find it by listing, and a value only if the caller may read it.
+A path matches if the client could find it by listing, and a value only if the client may read it.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def search_page(
 
 
 class _Page:
-    """Collects matches. Values that the caller may not read have no effect on where a page ends."""
+    """Collects matches. Values that the client may not read have no effect on where a page ends."""
 
     def __init__(
         self,
@@ -125,7 +125,8 @@ class _Page:
             if self._unpaused_bytes >= STEP_BYTES:
                 self._unpaused_bytes = 0
                 yield
-            # The end of the previous part can hold the start of a match, and the text before it.
+            # Keep the end of the previous chunk, which can hold the start of a match and the
+            # excerpt's text before it.
             text = text[-len(self._word) - CONTEXT_CHARS :]
             text += decoder.decode(value[start:end], final=end >= len(value))
             at = text.casefold().find(self._word)

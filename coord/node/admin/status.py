@@ -104,7 +104,7 @@ class NodeStatus:
     snapshots: tuple[SnapshotStatus, ...]
     """Newest first."""
     digest: DigestStatus | None
-    """The newest sample; None before the first."""
+    """The state digest at the newest sampled revision; None before the first sample."""
     leaders: tuple[Leadership, ...]
     """Oldest first."""
     tls: dict[str, Any] | None = None
@@ -114,7 +114,8 @@ class NodeStatus:
     shortage: str = ""
     """Why ``writes_allowed`` is false; it begins with "disk" or "quota"."""
     writes_refused: str = ""
-    """Why clients cannot write, in the same form. A shortage on one disk does not stop them."""
+    """Why clients cannot write, in the form of ``shortage``. It can be empty despite a
+    ``shortage``, because writes continue while a majority of the voters has disk space."""
     is_stuck: bool = False
     """Whether writes to the disk hang or fail."""
     directory: str = ""

@@ -45,11 +45,13 @@ if TYPE_CHECKING:
 SCANNED_MAX: Final = 2_000
 """Entries and changes examined for one page."""
 JOURNAL_WORK_MAX: Final = 6 * MIB
-"""The journal work allowed for one page. Only unusually large rows reach it before SCANNED_MAX."""
+"""The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Only
+unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
 """Changes of large entries decoded for one page."""
 LISTED_MAX: Final = 60
-"""Znodes on one page. Finding the last ACL of a deleted one decodes a block of the journal."""
+"""The most znodes on one page. It is low because finding a deleted znode's last ACL decodes a block
+of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
 """A page ends with the znode that reaches this size."""
@@ -58,18 +60,20 @@ ACL_BYTES: Final = 8 * STEP_BYTES
 _LOADS_MAX: Final = 4
 """The most ACL loads for one page: the root's ACL, and a znode's former, latest and parent ACL."""
 ANCESTORS_MAX: Final = 100
-"""Nested containers and TTL znodes reported above the root."""
+"""The most container and TTL ancestors of the subtree's root that a page reports."""
 DELETE_PAUSE_MS_MAX: Final = 30_000
 """Deletes that are further apart do not belong to one recursive delete."""
 _SAMPLED: Final = 20
-"""Changes of an entry that decide whether it is part of a recursive delete."""
+"""How many of an entry's changes are examined to decide whether it is part of a recursive
+delete."""
 
 
 def changed_since_in_steps(
     reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
 ) -> Generator[None, None, dict[str, Any]]:
-    """``changed_since``, after loading the long ACLs that the page starts with. If the root is
-    new, its ancestors are added to ``parents``."""
+    """Like ``changed_since``, but yields to the event loop while loading the long ACLs that the
+    page's first znode needs. If the root was created after the requested revision, its container
+    and TTL ancestors are added to the page's ``parents``."""
     loads = 0
     while True:
         try:
@@ -90,8 +94,9 @@ def changed_since_in_steps(
 def _expiring_ancestors(
     reader: Callable[[], TreeReader], path: str, who: authorization.Who
 ) -> Generator[None, None, dict[str, dict[str, Any]]]:
-    """The readable containers and TTL znodes directly above ``path``. A revert does not write them,
-    so their values and long ACLs are left out: the reply is encoded in one step."""
+    """The readable containers and TTL znodes directly above ``path``. Their values and long ACLs
+    are left out to keep the reply quick to encode. ``coord revert`` does not need those, because it
+    does not write these znodes."""
     found: dict[str, dict[str, Any]] = {}
     for _ in range(ANCESTORS_MAX):
         path = parent_of(path)
@@ -178,7 +183,7 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
         if known.log_ms - row.log_ms > DELETE_PAUSE_MS_MAX:
             break
         deletes = _only_deletes(journal, row, root)
-        # Session 0 is the server, which deletes the containers that the series has emptied.
+        # Session 0 is the server, which deletes the containers that these deletes have emptied.
         if deletes and known.session in (row.session, 0):
             known = row
         elif deletes is False or (deletes and row.session):
@@ -194,8 +199,8 @@ def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
 
 
 def _is_inside(change: ChangeRow, root: str) -> bool:
-    """Whether a change is in the subtree. Ephemeral znodes are left out, because a revert does not
-    restore them and they can be created and deleted during a recursive delete."""
+    """Whether a change is in the subtree. Ephemeral znodes are left out, because ``coord revert``
+    does not restore them and they can be created and deleted during a recursive delete."""
     path = change.path
     is_below = root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
     return is_below and not Node.of(change.new or change.old or b"").owner
@@ -214,7 +219,7 @@ def _fill(
     scanned = 0
 
     def is_full() -> bool:
-        # A page must make progress even if its first block exceeds the budget.
+        # A page must make progress even if its first journal block exceeds the budget.
         return page.is_full or (scanned > 1 and history.journal.work > JOURNAL_WORK_MAX)
 
     with suppress(BudgetSpentError):
@@ -252,7 +257,8 @@ class _Page:
     ) -> None:
         self.znodes: dict[str, dict[str, Any]] = {}
         self.parents: dict[str, dict[str, Any]] = {}
-        """The containers and TTL znodes that deleting a new znode could leave empty."""
+        """The containers and TTL znodes that have gained a child since the requested revision.
+        Reverting that creation could leave them empty."""
         self.descendants_changed = False
         self.first_change = 0
         """The revision of this page's first change in the subtree."""
@@ -284,7 +290,7 @@ class _Page:
             raise BudgetSpentError
 
     def check_root(self) -> None:
-        """Raises NoAuthError if the caller may not read the root's history."""
+        """Raises NoAuthError if the client may not read the root's history."""
         self._admit(self._history.last_packed_acl(self._root))
         if not self._access.may_read(self._root, self._who):
             raise NoAuthError(f"the ACL of {self._root} does not allow reading its history")
@@ -295,7 +301,7 @@ class _Page:
         return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
 
     def add(self, change: ChangeRow, revision: int) -> None:
-        """Add a change. Raises NoAuthError if the page must list a persistent znode that the caller
+        """Add a change. Raises NoAuthError if the page must list a persistent znode that the client
         may not read."""
         path = change.path
         if self._recursive and not self.first_change and _is_inside(change, self._root):
@@ -319,7 +325,7 @@ class _Page:
         if not self._is_readable(change):
             if not is_required:
                 return
-            # The name of a znode is part of its parent's contents.
+            # The error names a znode below the root only if the client could find it by listing.
             is_named = len(path) <= len(self._root)
             with suppress(BudgetSpentError):
                 is_named |= bool(authorization.visible_paths(self._history, [path], self._who))
@@ -350,8 +356,8 @@ class _Page:
         )
 
     def _list_parent(self, path: str) -> None:
-        """Add an expiring parent to ``parents``. The journal has no change for a znode that only
-        gained a child."""
+        """Add ``path`` to ``parents`` if it is a container or TTL znode. The journal has no change
+        for a znode that only gained a child."""
         record = None if path in self.parents else _expiring_record(self._reader, path)
         if record and self._access.may_read(path, self._who):
             self.parents[path] = self._state(path, record)

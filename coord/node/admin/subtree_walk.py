@@ -1,7 +1,7 @@
-"""Visits the znodes of a subtree that a caller could find by listing, a page at a time.
+"""Visits the znodes of a subtree that a client could find by listing, a page at a time.
 
-The listing starts at the requested path, or at the caller's grants below that path. It never enters
-a znode that the caller may not read, so neither a cursor nor a count depends on what is inside.
+The listing starts at the requested path, or at the client's grants below that path. It never enters
+a znode that the client may not read, so neither a cursor nor a count depends on what is inside.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def cursor_of(arguments: dict[str, Any], root: str) -> str:
 def roots_of(
     reader: Callable[[], TreeReader], path: str, who: authorization.Who
 ) -> Steps[list[str]]:
-    """Return the roots of a walk: ``path``, or the grants below it if the caller's roles do not
+    """Return the roots of a walk: ``path``, or the grants below it if the client's roles do not
     cover ``path`` itself. Raises NoAuthError."""
     if authorization.leads_to_grant(path, who):
         return authorization.grants_below(path, who)  # Every grant below / allows reading.
@@ -99,8 +99,9 @@ class SubtreeWalk:
     def _decide_ancestors(self, path: str, after: str) -> Steps[None]:
         """Check the ACLs from ``path`` down to ``after`` in steps, and cache the decisions.
 
-        The walk needs all of them without a pause when it resumes. There can be more long ACLs than
-        the ACL cache holds, so each is checked as soon as it is loaded.
+        Resuming the walk at ``after`` needs all these decisions at once, and cannot yield to load
+        an ACL. There can be more long ACLs than the ACL cache holds, so each is checked as soon as
+        it is loaded.
         """
         for name in [*after[len(path) :].lstrip("/").split("/"), ""]:
             packed = self._reader().packed_acl(path)

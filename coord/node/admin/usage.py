@@ -1,7 +1,7 @@
 """Measures the space that a subtree and its history take, a page at a time.
 
 The pages cover the znodes first and the history second. The server keeps nothing between them, so
-any server can answer the next one. A znode counts only if the caller may read it and could find it
+any server can answer the next one. A znode counts only if the client may read it and could find it
 by listing from the requested path, or from one of its grants below that path.
 """
 
@@ -49,7 +49,7 @@ def usage_page(
     depth = integer_in("depth", arguments.get("depth", 1), 0, DEPTH_MAX)
     page = _Page(reader, path, depth, who)
     roots = yield from roots_of(reader, path, who)
-    # The flag must not reveal whether znodes exist outside the caller's grants.
+    # ``is_partial`` must not reveal whether znodes exist outside the client's grants.
     page.is_partial = roots != [path]
     following: Cursor | None
     if arguments.get("since") is None:
@@ -83,8 +83,8 @@ class _Page:
         self._who = who
         self._path_bytes = self._work = self._paused_at = 0
         self._readable: dict[str, bool] = {}
-        """Cached results of ``_may_read_history``. They are used only for changes older than the
-        page."""
+        """Cached results of ``_may_read_history``. An ACL change can outdate them, but they are
+        used only for changes up to ``until``, a revision from an earlier page."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""

@@ -45,8 +45,8 @@ class Context:
         self.events = events
         self.connections: dict[Connection, None] = {}
         self.attached: dict[int, Connection] = {}
-        """The connection of each session. Invariant: it is ATTACHED or silenced, and has the newest
-        generation that this server has applied."""
+        """The connection of each session. Invariant: it is ATTACHED or was closed by
+        ``Connection.silence``, and has the newest generation that this server has applied."""
         self.tree = CurrentTree(driver.store)
         self.registry = WatchRegistry(settings.watches_per_connection_max, settings.watch_bytes_max)
         self.traffic = NodeTraffic(clock)

@@ -4,9 +4,10 @@ A session's writes are proposed in the order sent, without waiting for each othe
 waits until the session's earlier writes are applied on this server, so that it sees them. Later
 writes are not proposed until the read is served. Otherwise they could be applied in the same batch
 as the earlier ones, and the read would see them too. A linearizable read also waits for its read
-round.
+round, a ReadIndex exchange with the leader.
 
-Ordinary requests need no task, future or callback.
+Requests are served on arrival, without a task, future or callback, until they have used up their
+time slice of the event loop iteration. A background job serves the rest.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ if TYPE_CHECKING:
 
 READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
 SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
-"""Admin requests whose replies reflect the tree. They must not overtake a stream that is catching
-up."""
+"""Admin requests whose replies reflect the tree. They must wait while a watch stream of the
+connection replays missed events."""
 REQUESTS_AT_ONCE: Final = 16
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
@@ -133,7 +134,7 @@ class Dispatcher:
                 burst = self._read(conn, xid, request, burst)
             else:
                 self._other(conn, kind, xid, request, seq, acked)
-        self._replies.flush()  # Reads do not wait for the other sockets of this loop iteration.
+        self._replies.flush()  # Send the replies now, before other sockets are read.
         if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
             conn.stop_reading()
 
@@ -177,7 +178,7 @@ class Dispatcher:
 
         It may if the time slice has not ended. It never overtakes a login, which decides its
         permissions. Clients probe a silent server with MEMBERS and disconnect if there is no reply,
-        so that request also overtakes jobs.
+        so MEMBERS is served even after the time slice or while a job serves the connection.
         """
         if conn.is_logging_in or conn.pause_reasons & _OUTPUT_WAITS:
             return False
@@ -214,7 +215,7 @@ class Dispatcher:
             self._read_again(conn)
 
     def admit(self) -> None:
-        """Propose the writes that wait for the window, as far as it has room."""
+        """Propose queued writes until ``Window``, the limit on writes in flight, is full."""
         while (conn := self._window.next_in_queue()) is not None:
             if conn.is_served:
                 xid, command, _, _, _ = conn.take_first()
@@ -225,13 +226,13 @@ class Dispatcher:
         """Serve the requests whose read round has been confirmed."""
         for conn in list(self._rounds.readers):
             self.serve(conn)
-        self._replies.flush()  # Reads do not wait for the next loop iteration.
+        self._replies.flush()  # Send the replies now, not in the next loop iteration.
 
     def _is_due(self, conn: Connection) -> bool:
         """Whether the first queued request can be served now.
 
-        A write may follow the writes in flight at once, unless it is deferred. Any other request
-        waits until they are answered and its read round, if it has one, is confirmed.
+        A write may follow the writes in flight at once, unless it is a ``DeferredWrite``. Any other
+        request waits until they are answered and its read round, if it has one, is confirmed.
         """
         if not conn.waiting:
             self._rounds.remove_reader(conn)

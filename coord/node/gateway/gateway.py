@@ -136,7 +136,8 @@ class Gateway:
         if conn.pause_reasons & int(Pause.CONGESTED):
             self._queues.drained(conn)
             if conn.paused and conn.phase is Phase.ATTACHED:
-                # Its pings are not read, but a client that reads replies is alive.
+                # The server is not reading this client's pings, but a client that reads its replies
+                # is alive.
                 self.liveness.heard(conn.session)
             self.replies.resume(conn, Pause.CONGESTED)
 
@@ -174,10 +175,11 @@ class Gateway:
         self.replies.end_many(self.connections, reason, message)
 
     def abandon_all(self, reason: str, message: str) -> None:
-        """Like ``end_all``, for a gap in the events. See ``Replies.abandon``."""
+        """Like ``end_all``, for when the connections have missed watch events. See
+        ``Replies.abandon``."""
         for conn in self.connections:
             if conn.phase is Phase.ATTACHING:
-                self.attachments.lost(conn)  # The handshake's result would reopen it.
+                self.attachments.lost(conn)  # Completing the handshake would undo the close.
         self.replies.abandon(self.connections, reason, message)
 
     def close_idle(self) -> None:

@@ -33,7 +33,7 @@ _REVOKED: Final = "the credentials or roles of this connection have changed"
 
 
 class Results:
-    """Passes the parts of a batch to the objects that wait for them."""
+    """Passes an applied batch's changes and results to the handlers that wait for them."""
 
     def __init__(
         self,
@@ -83,11 +83,11 @@ class Results:
             if conn.waiting or conn.paused:
                 self._dispatcher.serve(conn)
         self._attachments.review_behind()
-        self._replies.flush()  # Writes do not wait for the next loop iteration.
+        self._replies.flush()  # Send the replies now, not in the next loop iteration.
 
     def _publish(self, batch: AppliedBatch) -> list[Connection]:
-        """Apply a change of the accounts, and then deliver the events. Returns the connections that
-        the caller must close, after it has queued their replies."""
+        """Reauthorize the connections whose accounts have changed, and then deliver the events.
+        Returns the revoked connections, which ``on_applied`` closes after queuing their replies."""
         affected = self._logins.take_affected()
         # The batch's events and results would overtake older frames that are still in an outbox.
         self._replies.flush(batch.first - 1)

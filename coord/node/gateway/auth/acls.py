@@ -1,4 +1,4 @@
-"""Resolves the ACLs in a connection's writes."""
+"""Validates the ACLs in a connection's writes, and expands their ``auth`` entries."""
 
 from __future__ import annotations
 

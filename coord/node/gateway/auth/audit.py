@@ -1,7 +1,8 @@
 """Turns requests and their results into audit records: who, from where, what, allowed or denied.
 
 Every reply passes through its connection's codec, so an audited connection gets a codec that
-records results. No request handler can forget to audit, and without an audit log none pays for it.
+records results. No request handler can forget to audit, and the handlers do no extra work if
+auditing is off.
 
 Records are built from an allowlist of request fields. Values, credentials and error messages, which
 may quote either, are never read.
@@ -46,7 +47,7 @@ _ADMIN_READS: Final = frozenset({
     rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS,
     rq.DIAGNOSTICS, rq.ACTIVITY, rq.USAGE, rq.SEARCH,
 })  # fmt: skip
-"""Every other administrative call is always recorded, including any added later."""
+"""The administrative calls that are audited like reads. Any other is always recorded."""
 _ADMIN_ARGUMENTS: Final = frozenset({
     "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",
     "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "through", "to",
@@ -109,7 +110,8 @@ class Audit:
         is_denied = code in _DENIALS or (code != OK and _name(kind) in _LOGINS)
         if kind is rq.Sasl and code == OK and conn.sasl.is_unfinished:
             return  # Only the challenge was sent.
-        # HTTP records its own reads and denials, of which the gateway sees only some.
+        # The HTTP server audits its reads and denials itself (``coord.server.http.audit``), because
+        # only some of them reach the gateway.
         is_wanted = (is_denied or self.reads) and _protocol(conn) != "http"
         if not (is_wanted or _is_always_recorded(request)):
             return
@@ -167,7 +169,8 @@ def _snake_case(name: str) -> str:
 
 def _is_always_recorded(request: Any) -> bool:
     if type(request) is rq.Admin:
-        # A download is recorded once, as BACKUP, which gives the checksum that its reads need.
+        # A backup download is recorded once, at its BACKUP request. The BACKUP_READ requests that
+        # follow cannot be made without the checksum that BACKUP returns.
         return request.op not in _ADMIN_READS and request.op != rq.BACKUP_READ
     name = _name(type(request))
     return name in _WRITES or name in _LOGINS
@@ -208,7 +211,8 @@ def _argument(value: Any) -> Any:
 
 
 def _entry(entry: Acl) -> str:
-    """ZooKeeper's notation, without a digest's hash or an auth id, which may be a password."""
+    """Format an ACL entry as ``scheme:id:permissions``. A digest's hash is left out, and so is the
+    id of an ``auth`` entry, which may be a password."""
     name = "" if entry.scheme == "auth" else entry.id
     if entry.scheme == "digest":
         name = name.partition(":")[0]
@@ -229,11 +233,12 @@ class _AuditedCodec:
     """A connection's codec that reports each reply to the audit log."""
 
     is_zookeeper: ClassVar[bool] = False
-    """Not used: the connection copied this from the original codec."""
+    """Not used. ``Connection.is_zookeeper`` holds the value of the wrapped codec."""
 
     def __init__(self, audit: Audit, conn: Connection) -> None:
         self.pending: dict[int, deque[Any]] = {}
-        """Unanswered requests by xid. A ZooKeeper client may reuse one; replies come in order."""
+        """Unanswered requests by xid. A ZooKeeper client may reuse an xid, and replies come in
+        order."""
         self.inner: Codec = conn.codec
         self._audit = audit
         self._conn = conn

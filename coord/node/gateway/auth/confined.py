@@ -1,7 +1,8 @@
 """Checks the reads and watches of a connection that its roles confine to parts of the tree.
 
 The check precedes the lookup, so a reply does not reveal whether a path outside the grants exists.
-Writes are checked by apply, and the paths of setWatches as they are restored.
+Writes are checked when they are applied, and each path of a setWatches request when its watch is
+restored.
 """
 
 from __future__ import annotations
@@ -42,13 +43,13 @@ def screened(conn: Connection, request: Any) -> Any:
         ):
             authorization.require_role(request.path, READ, who)
     except NoAuthError as error:
-        return error.with_traceback(None)  # It would form a cycle with the caller's frame.
+        return error.with_traceback(None)  # The traceback would form a reference cycle.
     return request
 
 
 def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
-    """Return the packed Stat of an ancestor of a granted path, or None if the caller's roles cover
-    ``path`` itself or nothing below it. Raises NoNodeError, NoAuthError."""
+    """Return the packed Stat of an ancestor of a granted path, or None if the roles of ``who``
+    cover ``path`` itself or nothing below it. Raises NoNodeError, NoAuthError."""
     if not authorization.leads_to_grant(path, who):
         return None
     found = reader.acl(path)

@@ -72,7 +72,7 @@ def resolve_acl_in_steps(
 ) -> Generator[None, None, tuple[Acl, ...] | str]:
     """Return the ACL in its stored form, pausing after every LOADED_AT_ONCE entries.
 
-    Duplicates are removed, and ``auth`` entries are replaced by the caller's identities. For a
+    Duplicates are removed, and ``auth`` entries are replaced by the client's identities. For a
     ZooKeeper client, duplicates that this replacement produces are kept, as in ZooKeeper.
 
     For an invalid ACL the result is an error message. It is stored in the operation's ``acl``

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.context import Context
 
 IDENTITIES_MAX: Final = 256
-"""The limit per connection, whose identities are stored in each of its writes."""
+"""The most identities that one connection may have. They are stored in each of its writes."""
 LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
 credentials only after their session is open, and a person may have to type them."""
@@ -111,7 +111,7 @@ class Logins:
             self.adopt(conn, outcome)
         except CoordError as error:
             if isinstance(error, OverloadedError) and conn.is_zookeeper:
-                # Keep the session, since the client will reconnect.
+                # Stop ``lost`` from ending the session, since the client will reconnect.
                 self._anonymous.pop(conn, None)
                 conn.codec.error(xid, 0, error)  # Not sent, but the audit log records it.
             else:

@@ -57,8 +57,8 @@ class SaslLogins:
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
         if self._logins.continues_without_sasl(conn, xid, error):
             return
-        # The Java client never retries after a refusal. A credential that could not be checked may
-        # be correct, so in that case the connection is closed without a reply.
+        # The Java client never retries after a refusal. If the server was too busy to check the
+        # credential, it may be correct, so the connection is closed without a reply.
         if isinstance(error, AuthFailedError):
             self._replies.send(conn, refusal)
         else:

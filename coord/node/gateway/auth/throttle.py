@@ -23,7 +23,7 @@ class _Rate(NamedTuple):
 PER_USER: Final = _Rate(10, 5_000)
 """Guesses for one user name from one source."""
 PER_SOURCE: Final = _Rate(50, 1_000)
-"""Guesses for all names that have not yet logged in from that source."""
+"""Guesses from one source, shared by all user names that have not yet logged in from it."""
 
 
 def source_of(address: str) -> str:

@@ -87,7 +87,7 @@ class Verifier:
         """Call ``done``, now or later, with the identities or the reason for the refusal.
 
         A name that is not a user's yields a digest identity, as in ZooKeeper. If a login is
-        required, it does so only for a client that is ``logged_in`` already.
+        required, such a name is refused unless the client is ``logged_in`` already.
         """
         if request.scheme == kerberos.SCHEME:
             self._kerberos_token(request.credential, address, done)
@@ -151,9 +151,10 @@ class Verifier:
                 conclude(OverloadedError("this server is catching up with the leader; try again"))
 
         def checked(step: kerberos.Step | CoordError) -> None:
-            # Apply does not check the opt-in, so a lagging server must catch up before it admits
-            # a principal, and not only before it refuses one. A server without a quorum cannot,
-            # and must still serve `coord status` and read-only sessions.
+            # Whether a user may use Kerberos is not checked again when its writes are applied. A
+            # lagging server must therefore catch up before it admits a principal, and not only
+            # before it refuses one. A server without a quorum cannot catch up, but must still serve
+            # `coord status` and read-only sessions.
             if isinstance(step, CoordError) or step.token is not None or self._is_cut_off():
                 conclude(step)
             else:
@@ -187,8 +188,8 @@ class Verifier:
             if self._settings.kerberos_require_account:
                 return f"{name} is not a user, and auth.kerberos_require_account is set"
         elif not accounts.allows_kerberos(name):
-            # A login without roles is unsafe too, because ACLs would match the principal as the
-            # user.
+            # Admitting the principal without the user's roles would be unsafe too, because ACLs
+            # that name the user would match it.
             return (
                 f"Kerberos is not enabled for user {name}, who has a password. If the principal is"
                 f" that user's, run `coord user update {shlex.quote(name)} --kerberos`"
@@ -226,11 +227,12 @@ class Verifier:
         attempt.done(outcome)
 
     def _continue(self, then: Callable[[bool], None], result: bool) -> None:
-        """Call ``then`` as a job, because thousands can wait for one hash or one read round."""
+        """Call ``then`` through the scheduler, because thousands of logins can become ready at
+        once, when a password hash completes or this server has caught up."""
         self._scheduler.run(one_step(partial(then, result)), named("Auth"))
 
     def _reject(self, attempt: _Attempt, seen: Accounts, reason: str) -> None:
-        """Refuse a credential, but only after waiting for a read round.
+        """Refuse a credential, but only after waiting for this server to catch up with the leader.
 
         The credential may be newer than the accounts that this server has applied. If they change
         during the wait, the credential is checked once more.

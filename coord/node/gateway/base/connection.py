@@ -26,7 +26,8 @@ class Phase(IntEnum):
     """The handshake is in progress. Leads to ATTACHED, READ_ONLY or back to NEW."""
     ATTACHED = 2
     CLOSED = 3
-    """Nothing more is sent, except a closing notice or the output owed in ``EventQueues``."""
+    """Nothing more is sent, except a notice with the reason for closing, or the events and replies
+    that still wait in ``EventQueues``."""
     READ_ONLY = 4
     """The server has no quorum and serves only reads; the session is not attached."""
 
@@ -44,11 +45,12 @@ class Pause(IntEnum):
     CONGESTED = 4
     """The socket's send buffer is full."""
     WINDOW = 8
-    """A write waits for room in the write window."""
+    """A write waits for room in the write window, the server's limit on writes in flight."""
     REPLAY = 16
     """A resumed watch stream is catching up."""
     JOB = 32
-    """A job is serving a long request, or requests that arrived after the time slice ended."""
+    """A background job is serving a long request, or requests that there was no time to serve on
+    arrival."""
     CLOSED = 128
     """The connection is closed, or a job will close it. Requests are dropped."""
     LOGIN = 256
@@ -75,7 +77,8 @@ class Waiting(NamedTuple):
 _NOTHING: Final[deque[Any]] = deque(maxlen=0)
 """An empty deque takes 760 bytes: idle connections share one that cannot be filled."""
 _WEIGHED_ITEMS_MAX: Final = 2_000
-"""A longer transaction or ACL counts as the limit, because weighing it would take too long."""
+"""A transaction or ACL with more items than this counts as WAITING_BYTES_MAX bytes, because
+measuring it would take too long."""
 
 
 def _bytes_of(value: Any) -> int:
@@ -139,19 +142,20 @@ class Connection:
         self.client = ""
         self.phase = Phase.NEW
         self.is_leaving = False
-        """Whether the first queued request was a close when the connection was silenced."""
+        """Whether the first queued request was a session close when ``silence`` was called."""
         self.is_lost = False
         """Whether the link has ended and the gateway has released the connection's resources."""
         self.session = NO_SESSION
         self.generation = 0
         self.timeout_ms = 0
         self.heard_ms = 0
-        """When the last request arrived or reading was resumed, as of the latest tick."""
+        """When the last request arrived or reading from the socket resumed. Taken from
+        ``Liveness.now_ms``, a cached monotonic time that can be one tick old."""
         self.identities: tuple[Identity, ...] | None = None
         """The identities that the client has proven, if any. Each write carries them."""
         self._identities_here = identities_of_address(address)
         self._authorize: Callable[[Connection], None] | None = None
-        """Set while ``_identities_here`` is outdated."""
+        """The callback that recomputes ``_identities_here``, or None if that is up to date."""
         self.is_confined = False
         """Whether roles or ``needs_login`` may restrict the connection's access."""
         self.needs_login = False
@@ -227,7 +231,8 @@ class Connection:
         self.pause(Pause.CLOSED)
 
     def reattach_to_close(self) -> None:
-        """Let a silenced connection propose its queued close, right before ``mark_closed``."""
+        """Return to ATTACHED after ``silence``, so that the queued session close can be proposed
+        right before ``mark_closed``."""
         self.outbox.clear()
         self.phase = Phase.ATTACHED
 
@@ -369,7 +374,7 @@ class Connection:
         return len(self.in_flight) + len(self.waiting)
 
     def weigh(self, size: int) -> None:
-        """Count ``size`` bytes read while requests are queued, and stop reading if they are too
+        """Count ``size`` bytes read while requests are queued, and stop reading if the queue is too
         large.
 
         Measuring the queue is slow, so it is done only when the estimate exceeds WAITING_BYTES_MAX.

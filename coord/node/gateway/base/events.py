@@ -1,4 +1,4 @@
-"""Defines the callbacks through which the gateway's lowest parts reach those above them."""
+"""Defines the callbacks through which gateway modules notify code that they may not import."""
 
 from __future__ import annotations
 
@@ -21,4 +21,4 @@ class GatewayEvents(Protocol):
         """The server has closed a connection, whose resources must be released."""
 
     def on_apply_released(self) -> None:
-        """Apply need not wait for watch events any longer."""
+        """Applying the log may resume, after waiting for watch events to be matched or sent."""

@@ -29,7 +29,8 @@ _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
 _ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
 """Recognizes the ACL size limit by its message, since a malformed ACL has the same error code."""
 REFUSED_EARLIER: Final = "limit exceeded: "
-"""Starts the message of a write that the gateway has already counted."""
+"""Marks the error of a write that was refused and counted before it entered the log, so that
+``LimitHits.applied`` does not count it again."""
 
 
 class Client(Protocol):
@@ -61,7 +62,7 @@ class LimitHits:
             self._record(conn, error.limit or "other", str(error))
 
     def applied(self, conn: Client, code: int, body: tuple[Any, ...]) -> None:
-        """Record the result of a failed write if a limit of apply caused it."""
+        """Record a write that failed when it was applied, if a limit caused the failure."""
         if code == TransactionError.code:
             code = next(each for each in body[1] if each != OK)
         if code == TooLargeError.code and "bytes before and after" in body[0]:

@@ -1,4 +1,4 @@
-"""Holds the frames that a connection sends in the next flush."""
+"""Holds a connection's frames until ``Replies.flush`` writes them to the socket."""
 
 from __future__ import annotations
 

@@ -48,7 +48,8 @@ class ReadRounds:
         return self.next_id
 
     def join_reader(self, conn: Connection) -> int:
-        """``join`` for a queued request. Its connection is served when a round is confirmed."""
+        """Like ``join``, and add the connection to ``readers``, whose queued requests are examined
+        whenever a round is confirmed."""
         self.readers[conn] = None
         return self.join()
 

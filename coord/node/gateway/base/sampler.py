@@ -78,7 +78,7 @@ class Sampler:
         self._seen = self._taken = 0
 
     def report(self, interval_ms: int) -> Busiest:
-        """Report on about the last ``interval_ms``, and keep sampling for as long again."""
+        """Report on about the last ``interval_ms``, and keep sampling for another interval."""
         now_ms = self._clock.monotonic_ms()
         if self._traffic.sample is None:
             self._traffic.start_sampling(self._sample)
@@ -91,7 +91,8 @@ class Sampler:
         return kept[1]
 
     def adjust(self) -> None:
-        """Called every ADJUST_MS: follow the load, and stop if no report was requested."""
+        """Called every ADJUST_MS: adapt the sampling rate to the load, and stop sampling once
+        reports are no longer requested."""
         self._stride = max(1, self._seen // SAMPLES_PER_ADJUSTMENT)
         self._seen = self._taken = 0
         if self._skip >= 2 * self._stride:
@@ -108,7 +109,7 @@ class Sampler:
             self._take(conn, items[at][1])
             self._taken += 1
             if self._taken % SAMPLES_PER_ADJUSTMENT == 0:
-                self._stride *= 2  # A burst must not wait for the next adjustment.
+                self._stride *= 2  # In a burst, lower the rate before ``adjust`` runs.
             # Random gaps: a fixed one would keep hitting the same step of a client's loop.
             self._weight = self._stride
             at += 1 + self._jitter(2 * self._stride - 1)

@@ -1,7 +1,8 @@
 """Counts client traffic and samples latency for metrics, ``cons``, ``stat`` and ``mntr``.
 
 Counters are updated per socket read and write. A connection times one request at a time and starts
-at most one sample per tick, so the cost of reading the clock does not grow with the request rate.
+at most one sample per tick of the server's timer, so the cost of reading the clock does not grow
+with the request rate.
 """
 
 from __future__ import annotations

@@ -13,7 +13,8 @@ if TYPE_CHECKING:
 class CurrentTree:
     """The reader of the current tree.
 
-    A job must fetch ``reader`` again after each pause, because installing a snapshot closes it.
+    A background job must fetch ``reader`` again after each ``yield``, because installing a snapshot
+    closes it.
     """
 
     def __init__(self, store: MemberStore) -> None:
@@ -21,7 +22,8 @@ class CurrentTree:
         self.reader = TreeReader(store.tree)
 
     def get(self) -> TreeReader:
-        """Return ``reader``, for code that takes it as a function."""
+        """Return ``reader``. Code that must see a replaced reader takes this method as a
+        callback."""
         return self.reader
 
     def reopen(self) -> None:

@@ -1,8 +1,9 @@
 """Queues the watch events that cannot be sent at once, ahead of the replies that reflect them.
 
 A connection with such events has a queue, which also holds its later replies in revision order.
-One job sends from the queues in turn, and other connections are served as usual. While a batch is
-being matched, replies to its possible recipients wait here too. Heartbeat replies never wait.
+One job sends from the queues in turn, and other connections are served as usual. While an applied
+batch is being matched against the watches, replies to its possible recipients wait here too.
+Heartbeat replies never wait.
 
 A *share* is one connection's part of the events of one applied batch.
 """
@@ -33,17 +34,19 @@ if TYPE_CHECKING:
 
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
-"""Memory of all undelivered events. Above it, apply waits and full sockets are written to anyway,
-so that a client that does not read is disconnected."""
+"""The memory limit for all undelivered events. Above it, applying the log stops and full sockets
+are written to anyway, so that a client that does not read is disconnected."""
 HOLD_MS: Final = 50
-"""When apply has waited this long, the connections that are furthest behind are closed."""
+"""When applying the log has been stopped this long, the connections that are furthest behind are
+closed."""
 SPARED_BYTES: Final = 1 * MIB
 SPARED_MS: Final = 500
-"""Until apply has waited this long, only connections with more than SPARED_BYTES queued are closed,
-because short queues usually drain in time."""
+"""Until applying the log has been stopped this long, only connections with more than SPARED_BYTES
+queued are closed, because short queues usually drain in time."""
 CLOSED_AT_ONCE: Final = 200
 BEHIND_BYTES: Final = 8 * MIB
-"""The streams of a connection that is this far behind switch to replaying history."""
+"""When a connection's queued events exceed this size, its watch streams switch to replaying
+history."""
 _SHARE_BYTES: Final = 300
 _FEED_BYTES: Final = 100
 
@@ -228,7 +231,8 @@ class EventQueues:
         return self._matching[0] - 1
 
     def divert(self, conn: Connection, newest: int | None) -> bool:
-        """Queue flushed output behind the connection's events, and send as long as there is time.
+        """Move the connection's outbox into its queue, behind its events, and send from the queue
+        until the scheduler's time slice ends.
 
         Returns False if the connection has no events that its output must wait for. ``newest`` is
         the argument of ``Replies.flush``.
@@ -282,7 +286,8 @@ class EventQueues:
         conn.link.write(b"".join(frames))
 
     def write_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
-        """``write`` for one frame with a large value, which is not copied."""
+        """Like ``write``, for one frame that comes in pieces so that its large value is not
+        copied."""
         self.write(conn, [pieces[0]])
         for piece in pieces[1:]:
             conn.link.write(piece)

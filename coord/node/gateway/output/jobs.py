@@ -1,4 +1,4 @@
-"""Runs a connection's long request as a job.
+"""Runs a connection's long request as a job, a generator that is advanced one step at a time.
 
 The connection is paused meanwhile, so nothing overtakes the reply. The job ends early if the
 connection is closed.

@@ -46,7 +46,8 @@ class Publication:
         self.readers = 0
         """The number of connections that have yet to receive their events."""
         self.has_long_acl = False
-        """Whether the check of any event may need pauses, which only ``frames`` can make."""
+        """Whether any event has an ACL too long to load without yielding to the event loop. If so,
+        the events must be sent through ``frames``, because ``one_shot`` cannot yield."""
         self._access = HistoryAccess(reader())
         self._parent_acls: dict[str, bytes | None] = {}
         self._acl_loader = reader().acl_loader
@@ -78,7 +79,8 @@ class Publication:
         return self._acl_loader.load(packed or b"")
 
     def keep_values(self, heard: Heard) -> None:
-        """Read old values now, because history has already dropped the batch."""
+        """Read and keep the znodes' previous values that the streams in ``heard`` need. The batch
+        is already older than the retained history, so they cannot be read later."""
         for stream, feed in heard:
             if stream is not None and stream.with_values:
                 for position in feed:
@@ -108,7 +110,7 @@ class Publication:
                 yield self.events[position].revision, self.one_shot(conn, position)
 
     def one_shot(self, conn: Connection, position: int) -> bytes:
-        """The frame of a one-shot or standing watch. Empty if the client may not receive it."""
+        """The frame of a one-shot or persistent watch. Empty if the client may not receive it."""
         event = self.events[position]
         if not self._may_receive(conn, event):
             return b""

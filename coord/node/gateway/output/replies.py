@@ -51,7 +51,8 @@ class Replies:
     ) -> None:
         self._dirty: dict[Connection, None] = {}
         self._is_flush_scheduled = False
-        """Explicit flushes leave this set, so a loop iteration costs at most one callback."""
+        """Stays true after a direct call of ``flush``, so that at most one callback is scheduled
+        per loop iteration."""
         self._tree = tree
         self._traffic = traffic
         self._queues = queues
@@ -170,8 +171,8 @@ class Replies:
         if conn.phase is not Phase.CLOSED:
             self.flush()
             if not conn.is_close_next:
-                # A queued close is kept and proposed, because its client will not reconnect to
-                # repeat it.
+                # Queued requests are dropped unless the first closes the session. That one is still
+                # proposed, because its client will not reconnect to repeat it.
                 conn.drop_waiting()
             self._queues.close(conn)
             self._events.on_closed(conn)

@@ -30,9 +30,11 @@ LISTED_AT_ONCE: Final = 2_000
 LISTED_BYTES_AT_ONCE: Final = 1 * MIB
 """A step ends early once the records that it has read exceed this size."""
 LISTED_BETWEEN: Final = 200
-"""A list of at most this many names is read on arrival, without a job or a ``Listing``."""
+"""A list of at most this many names is read as soon as the request arrives, without a job or a
+``Listing``."""
 PAGE_BYTES_MAX: Final = 5 * MIB
-"""Holds a full page of names of up to 480 bytes."""
+"""The size limit for the names in one page of a listing. A page with the maximum number of names
+fits if each has at most 480 bytes."""
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
 LISTING_BYTES_KEPT: Final = 32 * MIB
@@ -129,7 +131,8 @@ class Listing:
         return page
 
     def packed(self) -> list[bytes | bytearray]:
-        """All names as a vector of ZooKeeper's protocol. The next ``update`` changes the pieces."""
+        """All names as a vector of ZooKeeper's protocol. ``update`` changes the buffers in
+        place."""
         return [INT.pack(self.count), *[chunk.packed for chunk in self._chunks]]
 
     def native(self) -> list[bytes]:
@@ -245,8 +248,8 @@ class Listings:
             self._reader = None
 
     def _follow(self, reader: TreeReader) -> None:
-        """Drop all lists if a snapshot was installed, which replaces the reader and reports no
-        changes."""
+        """Drop all lists if a snapshot was installed, which replaces the reader without a call of
+        ``update``."""
         if reader is not self._reader:
             self._reader = reader
             self._live.clear()

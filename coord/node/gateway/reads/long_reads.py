@@ -33,11 +33,12 @@ OWNED_AT_ONCE: Final = 2_000
 COUNTED_AT_ONCE: Final = 500
 """The number of znodes counted in one step."""
 ACL_ATTEMPTS: Final = 3
-"""An ACL that is replaced this often while its reply is prepared is served in one step."""
+"""How many times a getACL tries to encode its reply in steps. If the ACL or the client's grants
+change each time, the reply is encoded without yielding to the event loop."""
 
 
 class LongReads:
-    """Runs each of these reads as a job."""
+    """Runs each long read as a job, which yields to the event loop between short steps."""
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Ephemerals, rq.CountDescendants)
 
@@ -77,11 +78,11 @@ class LongReads:
         self._replies.reply(conn, xid, self._reads.exists(conn, request))
 
     def _get_acl(self, conn: Connection, xid: int, request: rq.GetAcl) -> Steps[None]:
-        """Encode a long ACL in steps, and start again if it or the caller's grants change
+        """Encode a long ACL in steps, and start again if it or the client's grants change
         meanwhile.
 
-        ``ShortReads.get_acl`` handles refusals, and records that are long although their ACL is
-        open.
+        ``ShortReads.get_acl`` handles refusals, and znodes that have the open ACL but a large
+        record.
         """
         for _ in range(ACL_ATTEMPTS):
             record = self._tree.reader.record(request.path)
@@ -156,7 +157,7 @@ class LongReads:
                 pieces.append(packed_strings(part)[INT.size :])
             if len(sorted_pages) > 1:
                 yield
-        if not conn.is_zookeeper:  # The HTTP backend asks for a session's locks.
+        if not conn.is_zookeeper:  # The HTTP API sends this request to list a session's locks.
             paths = [path for part in parts for path in part if path in found.paths]
             self._replies.reply(conn, xid, (paths,))
             return

@@ -1,7 +1,8 @@
 """Serves ZooKeeper's multiRead: a short one at once, a long one as a job on a pinned tree.
 
-Long ones run one at a time, which bounds both the pinned views and the results held in memory.
-A multiRead sets no watches, so events of later revisions may be sent before its reply.
+A pinned tree is a read-only view that stays at one revision. Long multiReads run one at a time,
+which bounds both these views and the results held in memory. A multiRead sets no watches, so events
+of later revisions may be sent before its reply.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pins the tree for a paged listing, so that all its pages show one revision."""
+"""Keeps a read-only view of the tree (a pin) so that all pages of a listing show one revision."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ class Pages:
         self._pinned[session, path, reader.revision] = pin
 
     def _make_room(self) -> None:
-        """End the oldest listing of the session with the most, so that it cannot block others."""
+        """Find the session with the most listings and end its oldest, so that one session cannot
+        crowd out the others."""
         greedy = Counter(session for session, _, _ in self._pinned).most_common(1)[0][0]
         self.done(*next(key for key in self._pinned if key[0] == greedy))
 

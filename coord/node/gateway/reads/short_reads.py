@@ -1,4 +1,5 @@
-"""Serves the reads that take one step, and provides the checks that longer ones share."""
+"""Serves the reads that are quick enough to answer at once. Slower reads run as background jobs in
+``long_reads``, and use the same checks."""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 LONG_ACL_BYTES: Final = 128 * 1_024
-"""A getACL of a larger record runs as a job."""
+"""A getACL runs as a job if the znode's stored record is larger than this."""
 
 
 class ShortReads:
@@ -38,7 +39,7 @@ class ShortReads:
         self._short = ShortListings()
 
     def check_readable(self, conn: Connection, path: str) -> bytes:
-        """Return the packed Stat of a znode that the caller may read. Raises NoNodeError,
+        """Return the packed Stat of a znode that the client may read. Raises NoNodeError,
         NoAuthError."""
         authorization.require_role(path, READ, conn.identities_here)
         stat = self._tree.reader.stat(path)
@@ -48,7 +49,7 @@ class ShortReads:
         return stat
 
     def may_read(self, conn: Connection, path: str) -> bool:
-        """Whether the caller may read the znode. No ACL restricts a znode that does not exist."""
+        """Whether the client may read the znode. No ACL restricts a znode that does not exist."""
         return authorization.may_read(self._tree.reader, path, conn.identities_here)
 
     def serve(self, conn: Connection, xid: int, request: Any) -> bytes | None:
@@ -64,7 +65,7 @@ class ShortReads:
             elif kind is rq.GetAcl:
                 body = self._get_acl(conn, request)
             else:
-                body = (request.path,)  # A sync has waited for its read round.
+                body = (request.path,)  # A sync gets here once this server has caught up.
         except UnloadedAclError:
             body = ()
         except StorageError:
@@ -96,8 +97,8 @@ class ShortReads:
     def get(self, conn: Connection, request: rq.Get, is_inline: bool) -> tuple[Any, ...]:
         """Return the body of a get's reply. Raises CoordError.
 
-        ``is_inline`` means that the read runs on arrival. The body is then empty if the value is
-        large enough to need a job.
+        ``is_inline`` means that the read is not running as a job. The body is then empty if the
+        value is large enough to need a job.
         """
         path, watch, _ = request
         reader = self._tree.reader
@@ -142,7 +143,7 @@ class ShortReads:
         path, reader = request.path, self._tree.reader
         if request.limit and request.revision:
             if reader.stat(path) is not None:
-                self.check(conn, reader, path, READ, is_inline)  # The pinned ACL may be old.
+                self.check(conn, reader, path, READ, is_inline)  # The current ACL applies too.
             reader = self.pages.next(conn.session, path, request.revision)
         stat = reader.stat(path)
         if stat is None:
@@ -159,8 +160,8 @@ class ShortReads:
         *,
         more: bool,
     ) -> tuple[Any, ...]:
-        """The body of a listing's reply. Sets its watch and pins or releases its tree. Raises
-        CoordError."""
+        """Return the body of a listing's reply, and set its watch. The first of several pages keeps
+        a view of the tree for the later ones, and the last releases it. Raises CoordError."""
         if more and not request.revision:
             self.pages.first(conn.session, request.path, self._tree.reader)
         elif request.limit and request.revision and not more:

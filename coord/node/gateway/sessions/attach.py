@@ -7,8 +7,8 @@ this server's applied index, the handshake waits for a bounded time and then fai
 tries another server. If the revision is ahead of the whole cluster, the cluster was restored or
 recreated and the session has expired.
 
-A handshake can wait behind a long command. Its session is reported as alive meanwhile, so an apply
-backlog never expires a client that is trying to reconnect.
+A handshake can wait behind a command that takes long to apply. Its session is reported as alive
+meanwhile, so an apply backlog never expires a client that is trying to reconnect.
 """
 
 from __future__ import annotations
@@ -109,8 +109,9 @@ class Attachments:
         self._opening = 0
         """The number of pending handshakes that open a session."""
         self._spent: dict[bytes, int] = {}
-        """When each open was completed or abandoned, by secret hash, oldest first. Its command may
-        have been sent more than once, and any further session that it opens is closed again."""
+        """When each handshake that opens a session was completed or abandoned, by secret hash,
+        oldest first. Its command may have been sent more than once, and any further session that it
+        opens is closed again."""
         self._behind: dict[Connection, _Behind] = {}
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
@@ -151,9 +152,9 @@ class Attachments:
     def _revision_needed(self, request: Connect) -> int:
         """Return the revision that this server must apply before it can answer a handshake.
 
-        A session's id is the index of the entry that opened it, so an unknown session may only be
-        unapplied here. The id of a known session is ignored, because that of a session imported
-        from ZooKeeper is not an index.
+        A session's id is the index of the entry that opened it, so a session may be unknown only
+        because this server has not applied that entry yet. The id of a known session is ignored,
+        because that of a session imported from ZooKeeper is not an index.
         """
         is_known = self._store.machine.sessions.get(request.session_id) is not None
         return max(request.last_revision, 0 if is_known else request.session_id)
@@ -404,7 +405,7 @@ class Attachments:
 
     def _is_foreign(self, entry: _Behind) -> bool:
         """Whether the session has seen a revision that this cluster never committed. A lagging or
-        isolated server cannot confirm the round, so it never concludes this."""
+        isolated server cannot confirm ``entry.round``, so there the result is always False."""
         return (
             entry.request.session_id != NO_SESSION
             and self._rounds.confirmed >= entry.round

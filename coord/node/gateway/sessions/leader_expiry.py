@@ -72,8 +72,8 @@ class LeaderExpiry:
     def on_heartbeats(
         self, peer: NodeId, incarnation: Incarnation, message: SessionHeartbeats
     ) -> None:
-        """Handle another server's heartbeat batch. It gets no reply while the policy is
-        inactive."""
+        """Handle another server's heartbeat batch. It gets no reply unless this server leads and
+        has begun to track deadlines."""
         self._spaces.told(
             peer, has_space=message.has_space, fits_without_history=message.fits_without_history
         )
@@ -142,7 +142,8 @@ class LeaderExpiry:
         self._ending, self._scan = set(), None
 
     def activate(self) -> None:
-        """Start to track deadlines if this server leads. Called after each batch and leader change.
+        """Start to track deadlines if this server leads. Called after each applied batch and each
+        leader change.
 
         A new leader does not wait until it has applied its backlog, because clients would get no
         heartbeat replies meanwhile. It first searches the backlog for expiry entries, because it

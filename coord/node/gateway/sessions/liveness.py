@@ -4,8 +4,9 @@ Heartbeats bypass the log. ``leader_expiry`` receives them and decides which ses
 
 A native client's ping is answered only after the leader's acknowledgement, because the client
 relies on its locks for one session timeout after sending it. ZooKeeper pings are answered at once.
-To keep those replies valid, a server that gets no acknowledgement for half the expiry grace period
-closes its ZooKeeper connections.
+The leader waits for a grace period after a session's timeout before it expires the session. A
+server that gets no acknowledgement for half that period closes its ZooKeeper connections, so that
+it never reports an expired session as alive.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Liveness:
         self._contacts: dict[int, int] = {}
         """The time of each session's first request since the last batch."""
         self.now_ms = clock.monotonic_ms()
-        """The monotonic time at the last tick."""
+        """The monotonic time, cached by ``read_clock`` so that requests need not read the clock."""
         self._heartbeats = HeartbeatBatch(clock.monotonic_ms(), context.settings.grace_ms)
 
     def read_clock(self) -> None:
@@ -113,8 +114,8 @@ class Liveness:
             self._scheduler.start(self._answer(pings), named("Ping"), Priority.CONTROL)
 
     def _answer(self, pings: list[Hashable]) -> Job:
-        """Answer pings in steps. A delay is safe, because the client counts from when it sent the
-        ping."""
+        """Answer pings in steps. A delay is safe, because the client counts its session timeout
+        from when it sent the ping."""
         for ping in pings:
             assert isinstance(ping, _Ping)
             self._replies.answer_ping(ping.conn, ping.xid)
@@ -123,7 +124,8 @@ class Liveness:
 
     @property
     def is_read_only(self) -> bool:
-        """Whether sessions that allow it are served the last applied state without a quorum."""
+        """Whether this server has no quorum and offers its last applied state to the clients that
+        accept read-only mode."""
         return self.is_cut_off and self._offers_read_only
 
     def _set_cut_off(self, is_cut_off: bool) -> None:

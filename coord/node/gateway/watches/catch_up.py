@@ -35,11 +35,11 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
-"""The bytes of cached ACLs that are checked in one step."""
+"""Replay yields to the event loop after it has checked ACLs of this total size."""
 CHECKED_AT_ONCE: Final = 500
 DELETED_AT_ONCE: Final = 128
-"""Deletes of a long revision that are checked in one step. Each searches history, for about 30
-µs."""
+"""In a revision with many changes, replay yields after checking access to this many deleted znodes.
+Each check searches history for the znode's last ACL, which takes about 30 µs."""
 CONGESTED_MS: Final = 5
 """How long replay waits before it tries a full socket again."""
 
@@ -104,7 +104,7 @@ class CatchUp:
         while True:
             missed = self._history.after(self._reader(), revision, request.path)
             if missed.end == revision < self._reader().revision:
-                yield  # The next revision is long and has not been read completely yet.
+                yield  # The next revision has many changes, and not all are read yet.
                 continue
             events = yield from self._readable(conn, request, missed)
             if events and request.mode == StreamMode.ONE_SHOT:
@@ -143,7 +143,8 @@ class CatchUp:
                         latest = self._reader().last_packed_acl(event.path)
                     for packed in filter(None, (change.acl, latest)):
                         acl_bytes += len(packed)
-                        # A stream that paused for every event would never catch up with a writer.
+                        # Yield only if the ACL needs loading. A stream that yielded for every event
+                        # would never catch up with a client that keeps writing.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
                     # Raise CompactedError if history has dropped the event during a pause. The ACL

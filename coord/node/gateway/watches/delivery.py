@@ -1,8 +1,8 @@
 """Matches applied batches against the watches, and passes the events to their connections.
 
-If matching needs more than one step, apply, reads and other jobs wait until it ends. A read served
-in between would reflect the batch before its events are queued, and a watch set by that read could
-fire for a change that the client has already seen.
+If matching has to yield to the event loop, then applying the log, reads and other background jobs
+wait until it ends. A read served in between would reflect the batch before its events are queued,
+and a watch set by that read could fire for a change that the client has already seen.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from coord.watch.matching import Heard
 
 MANY_RECIPIENTS: Final = 64
-"""Writing to so many connections takes about a millisecond."""
+"""With more recipients than this, pending Raft messages are sent before the events. Writing to this
+many connections takes about a millisecond."""
 LISTED_CHANGES_AT_ONCE: Final = 1_000
 ACL_BYTES_PER_ITEM: Final = 32
 
@@ -46,7 +47,8 @@ class Delivery:
         """The recipients found so far for the batch that is being matched."""
 
     def publish(self, batch: AppliedBatch, first: Steps[None] | None = None) -> None:
-        """Start to deliver a batch's events. The caller flushes first, then queues its replies.
+        """Start to deliver a batch's events. Call this after ``Replies.flush`` has sent the older
+        replies, and before the replies to the batch's writes are queued.
 
         The steps in ``first`` run before matching, and other work waits for them too.
         """
@@ -93,7 +95,8 @@ class Delivery:
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)
             yield min(len(matching.events) - at, STEP_ITEMS)
-        # One very large batch must not stop apply by itself.
+        # Cap the size, so that one very large batch cannot by itself fill the event queues, which
+        # would stop the log from being applied.
         publication.size = min(publication.size, QUEUED_BYTES_MAX // 4)
         for path, deletion in matching.parents.items():
             acl_bytes = publication.note_parent(self._tree.reader, path, deletion)

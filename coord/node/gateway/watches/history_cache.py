@@ -24,7 +24,8 @@ REPLAY_CHANGES: Final = 256
 REPLAY_BYTES: Final = 1 * MIB
 """A slice ends early with the revision at which its changes reach this size."""
 LONG_REVISION_CHANGES: Final = 512
-"""The most changes in a slice of several revisions. A longer revision is read in steps."""
+"""The most changes in a slice of several revisions. A revision with more changes is called long,
+and is read over several calls."""
 LONG_REVISION_BYTES: Final = 2 * MIB
 """Like LONG_REVISION_CHANGES, for the size of the changes."""
 PAST_BYTES_KEPT: Final = 32 * MIB
@@ -37,8 +38,8 @@ _revision: Final = attrgetter("revision")
 
 
 class Missed(NamedTuple):
-    """The changes that a stream may have to receive next, up to revision ``end``. ``unread`` names
-    the large values that they leave out."""
+    """The changes that a stream may have to receive next, up to revision ``end``. ``unread`` holds
+    the keys of the large values that were not loaded with the changes."""
 
     changes: list[Change]
     end: int
@@ -109,7 +110,8 @@ class HistoryCache:
         """Read the slice after ``revision`` and insert it at index ``at``. It ends no later than
         the next cached slice begins."""
         wanted = self._kept[at].after if at < len(self._kept) else reader.revision
-        # Rows without changes, such as failed writes, take time too.
+        # Limit the journal rows read as well as the changes, because rows without changes, such as
+        # failed writes, take time too.
         end = reader.journal().step_end(revision, wanted)
         changes: list[Change] = []
         unread: Unread = {}

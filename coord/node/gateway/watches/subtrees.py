@@ -1,7 +1,8 @@
 """Builds the listing that opens a watch stream, in steps, and shares it between equal requests.
 
-A listing that needs more than one step reads a pinned tree. If the subtree changes meanwhile, the
-stream replays those changes from history.
+The listing yields to the event loop between steps. If it needs more than one, it reads a pinned
+tree, which is a view that stays at one revision. If the subtree changes meanwhile, the stream
+replays those changes from history.
 """
 
 from __future__ import annotations
@@ -57,7 +58,8 @@ class Subtree:
         """Cached read permissions by path. Every page checks the ancestors of its cursor again, and
         their ACLs can be long."""
         self._is_private = False
-        """Whether the listing omits znodes, or has ACLs too long to check for another client."""
+        """Whether the listing cannot be shared with other identities, because it omits unreadable
+        znodes or has ACLs that are too long to check again."""
         self._steps = self._build()
 
     def step(self) -> None:
@@ -92,7 +94,8 @@ class Subtree:
         """Note whether an applied batch has changed the subtree."""
         path = self._request.path
         below = path + "/"
-        # Quota usage is written below /zookeeper without a change of its own.
+        # Updates of quota usage below /zookeeper do not appear in ``changes``, so a listing that
+        # may include them is assumed to be outdated.
         if path == ROOT or path.startswith(_SYSTEM):
             self.is_current = False
         elif self.is_current:
@@ -139,7 +142,7 @@ class Subtree:
             found = self._reader.get(path)
             assert found is not None, "the znode was listed at this revision"
             self.entries[at] = (path, found[0], stat)
-            # The znode's record contains its ACL, which can be long.
+            # Reading the value has also read the znode's ACL. ``load_acl`` yields if that is long.
             if self._reader.is_restricted:
                 yield from self._reader.load_acl(path)
 
@@ -213,8 +216,8 @@ class Subtrees:
             self._reader = None
 
     def _follow(self, reader: TreeReader) -> None:
-        """Drop all listings if a snapshot was installed, which replaces the reader and reports no
-        changes."""
+        """Drop all listings if a snapshot was installed, which replaces the reader without a call
+        of ``update``."""
         if reader is not self._reader:
             self._reader = reader
             for listing in self._live:

@@ -27,7 +27,7 @@ NO_REVISION: Final = -1
 
 
 class WatchRequests:
-    """Handles these requests for all connections of one server."""
+    """Handles the ZooKeeper watch requests of all connections of one server."""
 
     KINDS: ClassVar[tuple[type, ...]] = (
         rq.AddWatch,
@@ -75,7 +75,8 @@ class WatchRequests:
                 yield
             event = self._restore(conn, kind, path, request.revision)
             if kind in _ONE_SHOTS and self._tree.reader.is_restricted:
-                # This pause is needed even without an event, because the lookup has read the whole
+                # ``load_acl`` yields if the ACL is long. That is needed even without an event,
+                # because ``_restore`` has spent time reading the znode's record, which includes the
                 # ACL.
                 yield from self._tree.reader.load_acl(path)
                 if event is not None:  # The znode may have changed during the load.
@@ -86,7 +87,8 @@ class WatchRequests:
 
     def _restore(self, conn: Connection, kind: str, path: str, revision: int) -> int | None:
         """Arm a watch, or return the kind of event that it has missed."""
-        # Restoring a one-shot watch reports whether its znode exists.
+        # Restoring a one-shot watch reveals whether its znode exists, so the client's roles must
+        # cover the path.
         if kind in _ONE_SHOTS and not role_allows(path, READ, conn.identities_here):
             return None
         return self._rearm[kind](conn, path, revision)

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """The writes that carry no ACL."""
 _WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
-"""A transaction of only these operations, such as a lock release, is accepted when space is
-short."""
+"""A transaction of only these operations, such as a lock release, is accepted even when the disk or
+the storage quota is full."""
 _PERSISTENT: Final = int(CreateMode.PERSISTENT)
 _STAT_BYTES: Final = 100
 
@@ -45,7 +45,7 @@ class DeferredWrite(NamedTuple):
 
 
 class Command(NamedTuple):
-    """An encoded write, with what the write window must know about it."""
+    """An encoded write, with the sizes that ``Window`` needs to admit or refuse it."""
 
     seq: int
     payload: bytes
@@ -112,7 +112,8 @@ class WriteEncoder:
         return self._command(request, seq, payload, ())
 
     def encode_in_steps(self, conn: Connection, write: DeferredWrite) -> Steps[Command]:
-        """Encode any write. The tree must have caught up since the write arrived."""
+        """Encode any write. The tree must reflect all writes that were acknowledged before this one
+        arrived."""
         request, seq, acked = write
         source = write if self.depends_on_tree(conn, request) else None
         revision = self._tree.reader.revision

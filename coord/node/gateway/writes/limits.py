@@ -1,8 +1,9 @@
 """Checks writes against this server's limits and the cluster's feature level.
 
-The checks run before a write enters the log. The one setting that only apply can check is stored in
-the entry, so servers with different settings still agree on every result. A refused operation is
-replaced by a ``Refuse``, as in ``quota_writes``.
+The checks run before a write enters the log. ``limits.multi_bytes_max`` must also be checked when a
+multi is applied, so its value is stored in the entry, and servers with different settings still
+agree on every result. A refused operation is replaced by a ``Refuse``, an operation that fails with
+the given error when it is applied.
 """
 
 from __future__ import annotations
@@ -86,7 +87,7 @@ class WriteLimits:
 
     def _room(self, conn: Connection) -> int:
         """Return how many more ephemeral znodes the session may create. Writes in flight are not
-        counted, so a session can exceed the limit by one write window."""
+        counted, so a session can exceed the limit by the znodes that those create."""
         row = self._store.machine.sessions.get(conn.session)
         return self._ephemerals_max - (row.ephemerals if row else 0)
 
@@ -138,9 +139,11 @@ class WriteLimits:
         return rq.Refuse(error.code, f"{marker}{REFUSED_EARLIER if error.limit else ''}{error}")
 
     def _check_names(self, conn: Connection, path: str) -> None:
-        """ZooKeeper refuses a character above U+FFFF. Names that other protocols created pass."""
+        """Refuse a ZooKeeper client's path with a character above U+FFFF, as ZooKeeper does, unless
+        the znode with that name exists, having been created through another protocol."""
         prefix = foreign_prefix(path) if conn.is_zookeeper else ""
-        # Apply refuses a caller without a role, and does not reveal whether the znode exists.
+        # If the client's roles do not cover the path, an error here would reveal whether the znode
+        # exists. Such a write is refused when it is applied.
         is_visible = bool(prefix) and role_allows(prefix, ALL, conn.identities_here)
         if is_visible and self._tree.reader.stat(prefix) is None:
             raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
@@ -148,8 +151,9 @@ class WriteLimits:
     def _check_mode(self, mode: int) -> None:
         """Refuse the lock waiter mode below its feature level.
 
-        No read round is needed. A client learns from its handshake with this server whether the
-        mode is available, so this server has already applied that level.
+        The level is not outdated here even if this server lags. A client learns from its handshake
+        with this server whether the mode is available, so this server has already applied that
+        level.
         """
         if mode == rq.LOCK_WAITER and self._store.machine.feature_level < LOCK_WAITER_LEVEL:
             text = f"mode {mode} requires feature level {LOCK_WAITER_LEVEL}: {HOW_TO_RAISE}"
@@ -163,7 +167,8 @@ class WriteLimits:
             ).at_limit("ephemerals")
 
     def check_size(self, request: Any, size: int) -> None:
-        """Check a write of ``size`` encoded bytes, which needs parts. Raises TooLargeError."""
+        """Check a write of ``size`` encoded bytes that exceeds the size of one log entry. Raises
+        TooLargeError."""
         if self._store.machine.feature_level < LIMITS_LEVEL:
             text = f"a write of more than {COMMAND_BYTES_MAX} bytes {_UPGRADE}"
             raise TooLargeError(text).at_limit("feature_level")
@@ -186,8 +191,8 @@ def _creates_ephemeral(operation: Any) -> bool:
 
 
 def _check_quota_scans(operations: Sequence[Any]) -> None:
-    """Refuse a multi that makes apply count several subtrees. Release 0.1.0 serves no requests
-    while it counts one."""
+    """Refuse a multi that creates several quota statistics znodes. Applying each one counts the
+    znodes of a subtree, and release 0.1.0 serves no requests meanwhile."""
     if sum(type(each) is rq.Create and is_stats_path(each.path) for each in operations) > 1:
         text = f"a transaction that creates several zookeeper_stats znodes {_UPGRADE}"
         raise BadArgumentsError(text).at_limit("feature_level")

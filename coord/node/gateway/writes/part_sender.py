@@ -1,4 +1,4 @@
-"""Sends a write that is too large for one log entry, a few parts at a time.
+"""Splits a write that is too large for one log entry into parts, and sends a few at a time.
 
 All parts together could overflow the link to the leader, and other writes could not pass them.
 """
@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
 
 PARTS_AHEAD: Final = 2
-"""Entries of one write that are sent and not yet applied. Two keep the network and disks busy."""
+"""The most entries of one write that may be sent and not yet applied. Two keep the network and
+disks busy."""
 
 
 @dataclass(slots=True)
@@ -55,7 +56,7 @@ class PartSender:
                     self._send(conn, number + 1 + PARTS_AHEAD)
 
     def finish(self, conn: Connection) -> None:
-        """Send the rest at once, because the connection has ended or a close follows."""
+        """Send the rest at once, because the connection has ended or its session is closing."""
         if conn in self._writes:
             self._send(conn, commands.entry_count(self._writes[conn].command))
 

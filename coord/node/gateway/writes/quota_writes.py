@@ -1,8 +1,9 @@
 """Authorizes writes to quotas before they enter the log.
 
-Apply cannot do it: at feature level 1 it accepts these writes, and an entry must have the same
-result in every release. A denied write is replaced by a transaction with a ``Refuse`` operation,
-which every release applies alike and which uses up the write's sequence number, as clients expect.
+The check cannot be left to the state machine, because that accepts these writes at feature level 1,
+and an entry must have the same result in every release. A denied write is replaced by a transaction
+with a ``Refuse`` operation, which every release applies alike and which uses up the write's
+sequence number, as clients expect.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _SINGLE_FAILED: Final = f"operation 1 of 1 failed: {SINGLE}"
 
 
 def affects_quota(request: Any) -> bool:
-    """Whether a write needs the check. Runs for every write."""
+    """Whether a write must pass through ``authorize``. Runs for every write."""
     kind = type(request)
     if kind is rq.Multi:
         paths = [getattr(it, "path", "") for it in request.operations]

@@ -5,8 +5,9 @@ window keeps that wait short. A write occupies it with its bytes and a fixed siz
 While it is full, connections wait in one queue. The first few small writes of each connection are
 exempt, as are handshakes and closes, whose number the connection limit bounds.
 
-The hard limits are far above the window. There a native client gets an error and retries.
-ZooKeeper's protocol has no such error, so those connections wait in the same queue.
+The hard limits are far above the window. When the writes in flight reach them, a native client gets
+an error and retries. ZooKeeper's protocol has no such error, so those connections wait in the same
+queue.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ SMALL_BYTES_MAX: Final = 8 * KIB
 EXEMPT_IN_FLIGHT_MAX: Final = 8
 LOST_BYTES_MAX: Final = 16 * KIB
 LOST_IN_FLIGHT_MAX: Final = 16
-"""The exemption for a closed connection, which cannot wait for the window. It is larger so that a
-close queued behind its writes still releases its locks."""
+"""These two replace SMALL_BYTES_MAX and EXEMPT_IN_FLIGHT_MAX for a closed connection, which cannot
+wait for the window. They are larger, so that a session close queued behind the connection's writes
+is still proposed and releases its locks."""
 READ_IN_QUEUE_MAX: Final = 16
 """The most queued connections whose sockets are still read. Reading all takes unbounded memory."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
@@ -54,7 +56,7 @@ class Window:
         self.bytes_in_flight = 0
         self.has_space = True
         """The result of ``SpaceTracker.accepts_writes`` at the last tick. That is recent enough,
-        because the disk reserve far exceeds one tick's writes."""
+        because the disk space held in reserve far exceeds one tick's writes."""
         self._spaces = spaces
         self._used = 0
         self._queue: dict[Connection, None] = {}
@@ -92,7 +94,8 @@ class Window:
     def _overload(self) -> str:
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
             return "20,000 writes"
-        # One write in the window can be as large as the limit, so only exempt ones count.
+        # Only the writes that are exempt from the window count towards this limit, because a single
+        # other write can be large enough to reach it.
         if self.bytes_in_flight - self._used >= NODE_BYTES_IN_FLIGHT_MAX:
             return "16 MiB of writes"
         return ""
@@ -111,7 +114,8 @@ class Window:
             is_small = cost <= LOST_BYTES_MAX and len(in_flight) < LOST_IN_FLIGHT_MAX
         else:
             is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
-        # A write must not overtake the parts of the one before it, which fills the window.
+        # A write is not exempt if the previous one is split into several log entries, because it
+        # could overtake them. That large write fills the window, so this one waits.
         follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
         if is_small and not is_its_turn and not follows_parts:
             return 0

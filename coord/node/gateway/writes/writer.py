@@ -104,8 +104,8 @@ class Writer:
         return self._encoder.depends_on_tree(conn, request)
 
     def serve(self, conn: Connection, xid: int, write: DeferredWrite) -> None:
-        """Encode a deferred write, whose read round is confirmed. It stays first in the queue
-        meanwhile."""
+        """Encode a write that was deferred until this server had caught up with the leader. The
+        write stays first in its connection's queue meanwhile."""
         conn.wait_first(Waiting(xid, write, 0, 0, 0))
         self._jobs.start(conn, xid, write.request, self._encode(conn, xid, write))
 
@@ -179,7 +179,7 @@ class Writer:
     # --- results and lost connections -----------------------------------------------------------
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Send further parts of large writes, and note whether an ACL has changed."""
+        """Send the next log entries of large writes, and note whether an ACL has changed."""
         if batch.parts:
             self._parts.on_applied(batch.parts)
         if _ACL in [change.kind for change in batch.changes]:
