@@ -7,6 +7,7 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoSpaceError
+from coord.model.steps import to_end
 from coord.node.admin import usage
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.usage import Size, read_usage
@@ -167,3 +168,17 @@ def test_bad_arguments(arguments):
     """They are refused, including a position outside the subtree."""
     reply = Single().client().call(rq.Admin(rq.USAGE, {"path": "/a", **arguments}))
     assert reply.code == BadArgumentsError.code
+
+
+def test_a_page_leaves_out_changes_that_are_newer_than_its_permission_checks(monkeypatch):
+    """A client can send any ``until``. The page must not show what is written meanwhile."""
+    monkeypatch.setattr(usage, "STEP_WORK", 1)
+    single = Single()
+    peer = single.client()
+    write(peer, create("/a"), create("/a/old"))
+    page = usage.usage_page(lambda: single.node.reader, "/a", {"since": 0, "until": 2**40}, ())
+    next(page)
+    next(page)
+    write(peer, create("/a/new"))
+
+    assert to_end(page)["sizes"].keys() == {"/a", "/a/old"}

@@ -84,7 +84,7 @@ class _Page:
         self._path_bytes = self._work = self._paused_at = 0
         self._readable: dict[str, bool] = {}
         """Cached results of ``_may_read_history``. An ACL change can outdate them, but they are
-        used only for changes up to ``until``, a revision from an earlier page."""
+        used only for changes that are older than the page."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""
@@ -102,9 +102,10 @@ class _Page:
     def add_history(self, since: int, skip: int, until: int) -> Steps[Cursor | None]:
         """Read the revisions after ``since`` and up to ``until``, without the first ``skip``
         changes of revision ``since`` + 1. None means the end."""
+        last = min(until, self._reader().revision)  # See ``_readable``.
         while True:
             journal = self._reader().journal()
-            rows = list(islice(journal.rows_after(since, until), JOURNAL_BLOCK_ENTRIES))
+            rows = list(islice(journal.rows_after(since, last), JOURNAL_BLOCK_ENTRIES))
             if not rows:
                 return None
             for row in rows:
