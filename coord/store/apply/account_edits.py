@@ -14,8 +14,8 @@ from coord.store.apply.batch import ApplyContext
 def edit_accounts(ctx: ApplyContext, nonce: bytes, version: int, edits: list[Edit]) -> Steps[None]:
     """Store the edits if the accounts are still at ``version``. Reply body: (nonce,).
 
-    The condition also makes a resent command harmless. No journal row is kept, so that history
-    holds no password hashes.
+    A resent command is harmless, because its version no longer matches. No journal row is kept, so
+    that history holds no password hashes.
     """
     code = BadVersionError.code
     if version == ctx.tree.accounts.version:

@@ -44,10 +44,11 @@ class AppliedBatch:
     over_quota: dict[str, str]
     """A message for each subtree, by its root, whose quota a write exceeded or tried to exceed."""
     unread: dict[tuple[str, bytes], bytes]
-    """Blob keys, by (path, prev_stat), of the old values that ``changes`` leave out. They can be
-    read from the tree's file until the next step of a flush."""
+    """The large old values that ``changes`` leave out, as keys of the table ``blobs``, by (path,
+    prev_stat). The values can be read from the tree's file until a flush next writes to it."""
     parts: list[tuple[int, int, int, int]]
-    """(session, generation, seq, number) of each part of a large write, stored or not."""
+    """(session, generation, seq, part number) of each entry that carried a part of a write too
+    large for one entry. Parts that apply ignored, such as duplicates, are included."""
 
     def __init__(self, first: int, last: int, term: int) -> None:
         self.first = first
@@ -71,9 +72,10 @@ class AppliedBatch:
 
 @dataclass(frozen=True, slots=True)
 class ApplyLimits:
-    """Bounds that decide outcomes: every member of a cluster must use the same values.
+    """Limits that affect the results of commands, so all members must use the same values.
 
-    From feature level 2 on, the gateway limits sessions and ephemerals instead.
+    From feature level 2 on, apply ignores ``sessions`` and ``ephemerals_per_session``, and the
+    gateway enforces such limits instead.
     """
 
     history_entries: int = limits.HISTORY_ENTRIES_MAX

@@ -1,4 +1,8 @@
-"""The working state of apply. Each batch is committed or discarded as a whole."""
+"""The working state for applying a batch of entries, which is committed or discarded as a whole.
+
+Here a commit is that of the tree's write transaction, not Raft's. Apply is a generator that yields
+to let other work run, and a *step* is the work between two yields.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +34,10 @@ from coord.store.tables.state import State
 from coord.store.tables.write_behind import BehindWriter
 
 STEP_OPERATIONS: Final = 250
-"""The number of operations between two yields. They take a few milliseconds."""
+"""The number of operations in one step, chosen so that a step takes a few milliseconds."""
 STEP_ACL_BYTES: Final = 256 * 1_024
-"""The amount of ``Tree.acl_bytes`` that takes about as long as STEP_OPERATIONS operations."""
+"""A step also ends after processing this many bytes of ACLs (``Tree.acl_bytes``), which takes about
+as long as STEP_OPERATIONS operations."""
 _new: Final = tuple.__new__
 
 Outcome = tuple[int, Any, tuple[Any, ...]]
@@ -88,8 +93,8 @@ class ApplyContext:
         self.tables = tables
         self.limits = limits
         self.totals = Totals(0, 0)
-        """This batch's change to the journal's digest and size. The commit accounts for the other
-        tables."""
+        """What this batch's journal writes add to the state digest and the replicated size. For the
+        other replicated tables, ``txn.commit`` computes these amounts."""
         self.sessions = SessionBatch(sessions)
         self.tree = tree = Tree(
             txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts
@@ -100,13 +105,13 @@ class ApplyContext:
             requests.DELETE: tree.delete,
             requests.SET_ACL: tree.set_acl,
         }
-        """The single writes, by opcode."""
+        """The ``Tree`` method for each write that can be sent outside a transaction, by opcode."""
         self.journal = JournalWriter(txn, tables.journal, self.totals, tail)
         self._history_before = state.history_size
         self.format = state.format
         self.index = state.applied
         self.work = 0
-        """Operations since the last pause."""
+        """An estimate of the operations done in the current step."""
         self.wall_ms = 0
         self.log_ms = state.log_ms
         self.first_block = state.first_block
@@ -170,7 +175,8 @@ class ApplyContext:
         self.answer(kind, session, generation, seq, error.code, (message,) if message else ())
 
     def spill_ahead(self) -> Steps[None]:
-        """Store the current entry's changes in steps if they are large. ``keep`` must follow."""
+        """If the current entry's changes are large, store them in separate journal records, in
+        steps. Call ``keep`` afterwards to append the row that refers to those records."""
         changes = self.tree.row
         if self.tree.bounds is not LEVEL_1 and sum(map(len, changes)) > SPILL_BYTES:
             self._spilled = yield from self.journal.spill_in_steps(self.index, changes)
@@ -234,7 +240,7 @@ def obstacle(
 
     Returns None if the write is the session's next one. Otherwise the write must have no effect,
     and the result is the (code, body) of its reply. A duplicate gets the reply of the original,
-    unless the client has already acknowledged that.
+    unless the client has already acknowledged that reply.
     """
     if row is None:
         return SessionExpiredError.code, ("the session has ended",)

@@ -89,7 +89,7 @@ def refuse(code: int, reason: str) -> tuple[Any, ...]:
 def guard(tree: Tree, path: str, token: int) -> tuple[Any, ...]:
     """Require that the holder znode was granted with this fencing token and its session is open.
 
-    Raises GuardError otherwise. The caller needs no permission on the znode.
+    Raises GuardError otherwise. The znode's ACL is not checked.
     """
     try:
         _, record = tree.find(path)

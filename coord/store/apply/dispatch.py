@@ -1,4 +1,4 @@
-"""Dispatches all commands other than the single writes that take one step."""
+"""Dispatches the commands that the fast loop for single writes, ``apply_writes``, leaves out."""
 
 from __future__ import annotations
 
@@ -78,9 +78,10 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
             _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(ctx, *arguments)
-        # The next two also precede a raise of the feature level, to stop older releases that replay
-        # the log (``commands.level_barrier``). A tree stored between the barrier and the raise
-        # would let them skip the barrier, so its format must already make them refuse it.
+        # The next two commands also serve as barriers (``commands.level_barrier``): one is logged
+        # before a raise of the feature level, and an older release stops at the unknown kind. That
+        # release would not replay the barrier if it opened a tree stored after it, so the tree's
+        # format is raised here already, which makes the release refuse the tree.
         case commands.DROP_HISTORY:
             ctx.require_level(HISTORY_DROP_LEVEL)
             yield from drop_history(ctx, *arguments)

@@ -13,7 +13,7 @@ from coord.store.tables.write_behind import WriteBehind
 from coord.store.tables.znode_record import STAMPED, pack_acl
 
 _NODES: Final = (
-    # (path, initial children). As in ZooKeeper, these children do not count as created ones.
+    # (path, initial children). As in ZooKeeper, these children do not advance sequential suffixes.
     (ROOT, 1),
     (RESERVED[0], 2),
     (CONFIG, 0),

@@ -29,7 +29,8 @@ _CONTENDER: Final = re.compile(rf"{CONTENDER}([0-9]{{10}})")
 def grant_released_locks(tree: Tree) -> None:
     """Pass on each lock whose holder and contender the current entry has deleted.
 
-    Call it after the entry's own changes, which the journal matches to its results by position.
+    Call this after the entry's own changes. A reply is rebuilt from the journal by pairing the
+    entry's operations with its changes in order, so the grants must come last.
     """
     if not 2 <= len(tree.row) <= _CHANGES_MAX:
         return

@@ -1,4 +1,7 @@
-"""Handles long ACLs in steps, both those that a write stores and those that authorise it."""
+"""Processes long ACLs in steps, yielding in between so that they do not block the event loop.
+
+This covers both the ACL that a write stores and the stored ACL against which it is checked.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ _ACL_AT: Final = {
     bytes(msgpack.packb([kind] * fields))[:2]: at
     for kind, fields, at in ((requests.CREATE, 11, 8), (requests.SET_ACL, 9, 7))
 }
-"""The ACL's position among the fields, by array header and kind."""
+"""The ACL's position among a command's fields, by the command's msgpack array header and kind."""
 _NIL: Final = b"\xc0"
 
 
@@ -32,7 +35,8 @@ def may_have_long_acl(payload: bytes) -> bool:
 
 
 def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object]:
-    """Apply a single write. If it stops at a long ACL, load the ACL in steps and retry."""
+    """Call ``write``. If its permission check needs a long ACL that is not cached, decode and cache
+    the ACL in steps, and call ``write`` again."""
     while True:
         try:
             result = write()
@@ -47,7 +51,8 @@ def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple
     """Pack a long ACL in steps. Returns the payload with nil in place of the ACL, and the result of
     ``pack_acl``.
 
-    Returns (payload, b"") unless the ACL is long and valid, so that errors keep their usual path.
+    Returns (payload, b"") unless the ACL is long and valid. An invalid ACL thus stays in the
+    command, and is reported like a short one when the write is applied.
     """
     unpacker = unpacker_of(payload, STAMP.size)
     try:
@@ -65,7 +70,7 @@ def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple
 
 def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[None, None, bytes]:
     """``pack_acl`` for the next ``count`` entries, in steps. Returns b"" if the ACL is short or
-    invalid, or the feature level removes repeated entries. The caller then uses ``pack_acl``."""
+    invalid, or this feature level deduplicates ACL entries. The caller then uses ``pack_acl``."""
     if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
         return b""
     head = msgpack.Packer().pack_array_header
@@ -76,7 +81,7 @@ def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[N
         if len(entries) < size:
             return b""
         try:
-            # ``pack_acl`` returns b"" for a piece that consists of the open entry alone.
+            # ``pack_acl`` returns b"" if the only entry is world:anyone with all permissions.
             packed = pack_acl(entries, bounds) or msgpack.packb(entries)
         except InvalidAclError:
             return b""

@@ -1,4 +1,7 @@
-"""Recognises commands that take long to apply, and decodes them in steps."""
+"""Recognises commands that take long to apply, and decodes them in steps.
+
+A step is the work between two yields to the event loop.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from coord.store.apply.batch import STEP_OPERATIONS, ApplyContext
 
 LONG_COMMAND_BYTES: Final = 64 * KIB
 _STEP_BYTES: Final = 32 * STEP_OPERATIONS
-"""A transaction of this size can take more than one step."""
+"""A transaction with a larger payload is expected to take more than one step."""
 DECODED_BYTES: Final = 16 * KIB
 """The bytes of a transaction or account edit that one step decodes: 2,000 short operations."""
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
@@ -34,7 +37,7 @@ def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, lis
 
 
 def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
-    """The fields of a command without its stamp. Raises CorruptionError."""
+    """Decode a command whose leading timestamps have been removed. Raises CorruptionError."""
     try:
         if not command.startswith((_ACCOUNTS_HEAD, *_MULTI_HEADS)):
             fields: list[Any] = msgpack.unpackb(command)

@@ -48,9 +48,11 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
 }
 _ACL_AT: Final = {requests.CREATE: 3, requests.SET_ACL: 2}
 _COPIED_FROM: Final = 16
-"""From this many operations, copying the batch's changes can be cheaper than an undo log."""
+"""A transaction of at least this many operations may prepare for a rollback by copying the batch's
+uncommitted changes, which can be cheaper than keeping an undo log."""
 SHORT_BYTES: Final = LEVEL_1.txn_bytes
-"""A command of this size cannot exceed any feature level's limit on paths and data."""
+"""A transaction of at most this size skips the check of its total bytes of paths and data, because
+it cannot exceed any feature level's limit."""
 _SIZED: Final = (bytes, str)
 _LIGHT_STEP: Final = 3 * STEP_OPERATIONS
 """The number of operations whose size ``_excess`` adds up in one step."""
@@ -68,8 +70,9 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
     A failure has TransactionError's code and the body (message, one code per operation). The codes
     are 0 before the failed operation, then its own code, then NOT_TRIED.
 
-    ``history_bytes`` is the proposing server's limit on the transaction's history, or 0 for the
-    default. ``is_short`` says that the command has at most SHORT_BYTES.
+    ``history_bytes`` limits the size of the changes that the transaction adds to the journal. The
+    proposing server sets it, and 0 means the default. ``is_short`` says that the command has at
+    most SHORT_BYTES.
     """
     tree = ctx.tree
     if not is_short or len(operations) > tree.bounds.txn_operations:
@@ -141,7 +144,8 @@ def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, L
 
 
 def _end(tree: Tree) -> list[tuple[int, int]]:
-    """Complete the transaction's writes, and return its ``Tree.counted``."""
+    """Write the pending parent update and stop the undo log. Returns the transaction's updates to
+    the sessions' counts of ephemeral znodes, as (session, change)."""
     tree.write_parent()
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
@@ -150,7 +154,8 @@ def _end(tree: Tree) -> list[tuple[int, int]]:
 
 
 def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
-    """Apply any operation but a set. Frequent ones are called directly, which compiles to C."""
+    """Apply any operation but a set. Create and delete bypass ``_FUNCTIONS``, because mypyc
+    compiles a direct call to a C call."""
     if kind == _CREATE:
         _, path, data, acl, mode, ttl_ms = operation
         created, stat = tree.create(path, data, acl, mode, ttl_ms)
@@ -176,11 +181,12 @@ def _takes_steps(operation: list[Any]) -> bool:
 def _prepare(
     ctx: ApplyContext, operation: list[Any], unloaded: bytes
 ) -> Generator[None, None, None]:
-    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is the ACL at
-    which the previous attempt stopped, if any."""
+    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is the long
+    stored ACL for which the previous attempt raised UnloadedAclError, or b""."""
     kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
-        # Update the parent first, because the count skips a znode whose child count is 0.
+        # Creating a quota's stats znode counts the subtree. Write the pending parent update first,
+        # because the count does not descend into a znode whose child count is 0.
         tree.write_parent()
         yield from measure_ahead(tree, operation[1])
         yield

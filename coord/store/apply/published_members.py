@@ -3,8 +3,9 @@
     server.ID=host:peerport:electionport:participant;clienthost:clientport
 
 A ``version=`` line gives the revision of the change in hexadecimal. Curator replaces its server
-list with the client addresses, and keeps its own if there are none. So they are left out, as
-ZooKeeper does with a static ``clientPort``, unless every member allows them.
+list with the client addresses, and keeps its own if there are none. The client addresses are
+therefore listed only if every member has ``publish_client`` set. Otherwise all are left out, as
+ZooKeeper does with a static ``clientPort``.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def publish_members(ctx: ApplyContext, payload: bytes) -> None:
 
 def _servers(membership: Membership) -> bytes:
     """One line per member. The result is empty if a member has an address that cannot be dialled,
-    unless that member has the election port of a reconfig request."""
+    unless a reconfig request added that member and it has not started yet (``election_port``)."""
     members = membership.members
     if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):
         return b""

@@ -36,9 +36,10 @@ from coord.store.tables.znode_record import Node, is_at, raw_path_of
 
 COUNTED_AT_ONCE: Final = 200
 _COUNTED_BYTES: Final = 1_024
-"""When sizing a step, this many bytes of a record count as one more znode."""
+"""``count_subtree`` yields after about COUNTED_AT_ONCE znodes. For that purpose, this many bytes of
+a record count as one more znode."""
 _COPY_WEIGHT: Final = 3
-"""The cost of copying one entry of ``limited``, in units of ``acl_bytes``."""
+"""Copying the set of quota roots adds this much per root to ``QuotaTree.acl_bytes``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _QUOTA_ROOT: Final = QUOTA.encode()
@@ -129,7 +130,8 @@ def after_create(tree: QuotaTree, raw: bytes) -> None:
 
 
 def measure_ahead(tree: QuotaTree, path: str) -> Iterator[None]:
-    """Count, in steps, the subtree that creating ``path`` would count. The caller creates the
+    """If ``path`` is a quota's stats znode, count the subtree's usage in steps and leave it in
+    ``tree.measured``, so that the create need not count it all at once. The caller creates the
     znode next, and then resets ``measured``."""
     tree.measured = (b"", 0, 0)
     root, _ = _split(path.encode())
@@ -152,8 +154,9 @@ def after_delete(tree: QuotaTree, raw: bytes) -> None:
 
 
 def _set_limited(tree: QuotaTree, limited: frozenset[bytes]) -> None:
-    """Charge the copy to ``acl_bytes``, which apply already tests after every write to decide on a
-    pause. A counter of its own would slow down all writes."""
+    """Replace the set of quota roots. The cost of copying it is added to ``acl_bytes``, which apply
+    already tests after every write to decide when to yield. A second counter would slow down all
+    writes."""
     tree.limited = limited
     tree.acl_bytes += _COPY_WEIGHT * len(limited)
 

@@ -1,6 +1,7 @@
 """Maintenance at fixed indexes: ends journal blocks, checkpoints sessions, drops old records.
 
-It depends only on the log, so all replicas keep the same records.
+A block holds the journal rows of 64 consecutive entries. Maintenance depends only on the log, so
+all replicas keep the same records.
 """
 
 from __future__ import annotations
@@ -27,9 +28,10 @@ _FORGOTTEN_MAX: Final = 1_000
 """The most records of ended sessions that are deleted at the end of one block. This keeps up with
 the 64 sessions that a block of closes and expiries can end."""
 EARLY_TRIM_LEVEL: Final = 2
-"""From this feature level, history that is an eighth over its size limit is trimmed at once."""
+"""From this feature level, history that is an eighth over its size limit is trimmed at the end of
+the current block, without waiting for the next regular session checkpoint."""
 _OPERATION_BYTES: Final = 4_096
-"""Reading this much of the journal takes about as long as one operation."""
+"""Dropping this many bytes of the journal counts as one operation towards STEP_OPERATIONS."""
 _PAGE_BYTES: Final = 32 * _OPERATION_BYTES
 
 
@@ -62,8 +64,8 @@ def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
     if ctx.first_block < stop:
         # A restart recovers sessions from journal rows, so checkpoint them before rows are dropped.
         yield from _checkpoint_sessions(ctx)
-        # Leave ``oldest_ms`` for the next trim to read. The oldest block may be the incomplete one,
-        # which replicas store at different times.
+        # ``end_block`` recomputes ``oldest_ms`` before the next trim. Reading it here could differ
+        # between replicas: the oldest block may be incomplete, and they store it at various times.
         ctx.oldest_ms = None
     while ctx.first_block < stop:
         yield from _drop_block(ctx)
@@ -102,8 +104,8 @@ def _trim(ctx: ApplyContext) -> Steps[None]:
 
 
 def _drop_block(ctx: ApplyContext) -> Steps[None]:
-    """Delete the oldest block. Its records are not verified here, but a corrupt checksum would
-    change the digest."""
+    """Delete the oldest block. Its records are not verified here, but their stored checksums are
+    subtracted from the state digest, so a corrupt checksum leaves the digest wrong."""
     block = ctx.first_block
     start, stop = block_key(block), block_key(block + 1)
     while page := _journal_page(ctx, start, stop):
@@ -116,7 +118,8 @@ def _drop_block(ctx: ApplyContext) -> Steps[None]:
 
 
 def _journal_page(ctx: ApplyContext, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
-    """The first records of a range. A block of 64 transactions can hold 256 MiB."""
+    """About _PAGE_BYTES of journal records from the start of a range. A whole block is too much to
+    read at once, because 64 transactions can hold 256 MiB."""
     page, room = [], _PAGE_BYTES
     for found in ctx.txn.scan(ctx.tables.journal, start, stop):
         page.append(found)
@@ -142,7 +145,7 @@ def _oldest_ms(ctx: ApplyContext) -> int | None:
 
 def _purge_tombstones(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
     """Delete the tombstones and replaced blobs that history no longer needs after its floor moves
-    from ``before`` to ``floor``. One transaction may have left a thousand."""
+    from ``before`` to ``floor``. This takes steps, as one transaction may leave thousands."""
     tree, table = ctx.tree, ctx.tables.graves
     for tombstone, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.tombstones.store(tombstone, None)

@@ -1,8 +1,9 @@
 """Applies committed entries to the tree, deterministically.
 
 A batch and its applied index are committed in one transaction. No clock or random source is read,
-so equal logs give equal records, results and digests however they are batched. A local failure
-never becomes a result: it is raised, the batch has no effect, and the caller may retry it.
+so equal logs give equal records, results and digests however they are batched. A local failure,
+such as a disk error, never becomes a command's result. It is raised, and the batch has no effect
+and may be applied again.
 """
 
 from __future__ import annotations
@@ -232,8 +233,8 @@ class StateMachine:
     def apply(self, slices: list[LogSlice]) -> AppliedBatch:
         """Apply any number of consecutive entries, starting at ``applied_index`` + 1.
 
-        Raises StorageError or one of the environment's ``failures``. Some entries may have been
-        applied by then, and ``applied_index`` names the last of them.
+        Raises StorageError, or an error of the storage engine (``env.failures``). Some entries may
+        have been applied by then, and ``applied_index`` names the last of them.
         """
         batch: AppliedBatch | None = None
         rest = slices
@@ -254,8 +255,9 @@ class StateMachine:
     ) -> Generator[None, None, AppliedBatch]:
         """Apply one batch in steps of about 250 operations, so that other work can run in between.
 
-        ``slices`` must not extend past the next index that may be sampled (see ``split_batch``). No
-        change is visible before the last step, and closing the generator early applies nothing.
+        ``slices`` must not extend past the next index at which the digest may be sampled (see
+        ``split_batch``). No change is visible before the last step, and closing the generator early
+        applies nothing.
 
         A positive ``changes_max`` lets the batch end early, so that finished results do not wait
         for slow entries. It then ends before a slow command, after large ACLs, or after a command
@@ -396,7 +398,7 @@ class StateMachine:
                     ctx.index -= 1
             ctx.work += at - start
             # The entry at ``at`` needs the general path, unless the fast loop has only reached the
-            # end of its range or used up the ACL budget.
+            # end of its range or processed STEP_ACL_BYTES of ACLs.
             if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
                 payload = payloads[at]
                 changes_before = len(ctx.tree.changes)
@@ -489,7 +491,8 @@ class StateMachine:
         return self._tail.record()
 
     def _load_sessions(self, txn: ReadTxn) -> None:
-        """Load the stored session rows, count their ephemerals, and replay later writes."""
+        """Load the stored session rows, count their ephemerals, and bring the rows up to date with
+        the writes that followed the last session checkpoint."""
         table = self.sessions
         for key, record in txn.scan(self._tables.sessions, b""):
             unseal("sessions", key, record)
@@ -530,8 +533,8 @@ class StateMachine:
 
 
 def split_batch(slices: list[LogSlice]) -> tuple[list[LogSlice], list[LogSlice]]:
-    """Split the slices after the next index that may be sampled. The digest is known only between
-    batches, so that index must end one."""
+    """Split the slices after the next index at which the digest may be sampled. The digest is known
+    only between batches, so a batch must end at that index."""
     stop = -(-slices[0].first // DIGEST_SAMPLE_ENTRIES) * DIGEST_SAMPLE_ENTRIES
     if slices[-1].last <= stop:
         return slices, []

@@ -115,8 +115,8 @@ _MODES: Final = {
 }
 
 OLD_VALUE_BYTES: Final = 256 * KIB
-"""The bytes of replaced and deleted blobs that one batch reads for its watch events. Further
-flushed blobs are listed in ``unread``, and read only if a watcher needs them."""
+"""The bytes of replaced and deleted blobs (large values) that one batch reads for its watch events.
+Beyond this, blobs that are only on disk are listed in ``unread``, to be read on demand."""
 _LOADING_WEIGHT: Final = 16
 """The cost, in units of ``acl_bytes``, of each byte of an ACL that must also be decoded."""
 _ROLE_NEEDS: Final = {
@@ -133,7 +133,9 @@ _ROLE_NEEDS: Final = {
 class Tree:
     """The tree as the current batch of commands sees and changes it.
 
-    The caller sets the entry's ``index``, timestamps, ``session`` and ``who`` before each command.
+    Before each command, the apply loop sets the entry's ``index``, timestamps, ``session`` and
+    ``who`` (the client's identities).
+
     ``changes`` collects the whole batch's changes for watchers, and ``row`` the current entry's
     packed changes for the journal. ``limited`` holds the roots of the subtrees with a quota.
     ``over_quota`` and ``unread`` are described in ``AppliedBatch``.
@@ -197,9 +199,11 @@ class Tree:
         self.tables = tables
         self.limited = limited
         self.measured: tuple[bytes, int, int] | None = None
-        """The (root, znodes, bytes) of a subtree, counted in advance for the next create."""
+        """The (root, znodes, bytes) of a subtree, counted in advance when the next operation
+        creates the subtree's quota stats znode."""
         self.packed_acl = b""
-        """The next write's ACL, if ``long_acls`` has taken it out of the command."""
+        """If not empty, an ACL in stored form that the next create or set_acl uses in place of its
+        ``acl`` argument. Long ACLs are packed in advance (``long_acls``)."""
         self.keys = keys
         self.sessions = sessions
         self.ephemerals_max = ephemerals_max
@@ -234,8 +238,8 @@ class Tree:
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
         self.acl_bytes = 0
-        """The bytes of ACLs processed since the last pause. They are counted because even a short
-        command can involve a large ACL. Copies of ``limited`` also count."""
+        """The bytes of ACLs processed. Above a limit, apply yields to the event loop and resets the
+        count, as even a short command can involve a large ACL. Copying ``limited`` counts too."""
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
@@ -393,7 +397,7 @@ class Tree:
         self.changes.append(Change(ACL, path, self.index, stat, None, old, None, packed))
         return (stat,)
 
-    # -- building blocks, also used by conditions, session ends and the reaper ---------------------
+    # -- building blocks, also used by conditions, session ends and TTL or container deletion ------
 
     def find(self, path: str) -> tuple[bytes, bytes]:
         """The key and record of a znode. Raises NoNodeError."""
@@ -402,7 +406,7 @@ class Tree:
         record = self.nodes.load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
-        if len(record) > acls.STEP_BYTES:  # Not every caller goes on to check the ACL.
+        if len(record) > acls.STEP_BYTES:  # Counted here too, since ``require`` may not follow.
             self.acl_bytes += len(record)
         return key, record
 
@@ -503,9 +507,9 @@ class Tree:
         self.nodes.store(key, fields.head() + record[node.path_at : node.data_at] + data)
 
     def require(self, path: str, record: bytes, wanted: int) -> None:
-        """Raise NoAuthError unless the caller holds one of the ``wanted`` permissions.
+        """Raise NoAuthError unless the client holds one of the ``wanted`` permissions.
 
-        The caller's identities are those in the command, plus the address of its session. This can
+        The client's identities are those in the command, plus the address of its session. This can
         also raise UnloadedAclError, so an operation must call it before changing anything.
         """
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
@@ -526,8 +530,8 @@ class Tree:
         authorization.require_acl(path, acls.unpack(packed), wanted, who)
 
     def require_role(self, kind: int, arguments: list[Any]) -> None:
-        """Raise NoAuthError unless the caller's roles allow an operation. Call this before the
-        operation. It does nothing unless the caller has logged in as a user."""
+        """Raise NoAuthError unless the client's roles allow an operation. Call this before the
+        operation. It does nothing unless the client has logged in as a user."""
         if kind not in _ROLE_NEEDS or not any(each[0] == PROOF for each in self.who or ()):
             return
         path, who = arguments[0], self._caller()
@@ -545,8 +549,8 @@ class Tree:
         return self.accounts.who(tuple([(scheme, name) for scheme, name in self.who or ()]))
 
     def due_of(self, record: bytes, node: Node) -> int | None:
-        """The log time from which the reaper may delete the znode, or None if it is not
-        eligible."""
+        """The log time from which a TTL or container znode may be deleted automatically. None for
+        other znodes, for one with children, and for a container that has never had a child."""
         if node.children:
             return None
         if node.flags & CONTAINER:
@@ -689,7 +693,8 @@ class Tree:
         return key
 
     def _add_blob_tombstone(self, record: bytes, node: Node) -> None:
-        """Keep a replaced or deleted blob until history drops this entry, and then delete it."""
+        """If the record has a blob, add a tombstone for it. History still refers to the blob, so it
+        is deleted only when the current entry is dropped from history."""
         if node.flags & BLOB:
             key = record[node.data_at :]
             size = len(key) + CRC_BYTES + node.data_length
@@ -699,7 +704,8 @@ class Tree:
             self.tombstone_bytes += size
 
     def _list(self, key: bytes, record: bytes) -> None:
-        """Add a znode to the reaper's index if it is eligible for deletion."""
+        """Add a TTL or container znode to the table ``reap``, which is ordered by the time of
+        automatic deletion. Does nothing if ``due_of`` gives no such time."""
         node = Node.of(record)
         due = self.due_of(record, node)
         if due is not None:

@@ -1,7 +1,7 @@
 """The apply loop for single writes: create, delete, set and set_acl.
 
-This code runs once per write on every server. To keep it short, other commands are returned to the
-caller and errors are handled in separate functions.
+This code runs once per write on every server. To keep it short, the loop stops at any other
+command, which is left to ``dispatch``, and errors are handled in separate functions.
 """
 # ruff: noqa: PLR0915 (hot path: no helper calls)
 
@@ -75,7 +75,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
     payloads, first = entries.payloads, entries.first
     in_flight_max = ctx.limits.writes_in_flight
     has_accounts = tree.accounts.version > 0
-    # ``dispatch`` relies on the first write being applied even if the ACL budget is used up.
+    # ``dispatch`` needs the first write to be applied even if STEP_ACL_BYTES is already exceeded.
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)
     stamp = applied_stamp = b""
     changes: list[bytes] = []
@@ -85,7 +85,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         try:
             if payload[:_STAMP_BYTES] != stamp:
                 # Long transactions and account edits are decoded in steps elsewhere. Checking only
-                # when the stamp changes is cheaper, and a missed one is merely decoded twice.
+                # when the timestamps change is cheaper. If such a command has the same timestamps
+                # as its predecessor, it is merely decoded twice.
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
                 stamp = payload[:_STAMP_BYTES]
@@ -182,8 +183,8 @@ def apply_write(
 
 
 def _enter_stamp(ctx: ApplyContext, stamp: bytes) -> bytes:
-    """Set the clocks from an entry's stamp, and return the stamp to store in the journal. The two
-    differ if the entry's log_ms is lower than the current one, because log time never decreases."""
+    """Set the clocks from an entry's stamp, its packed (wall_ms, log_ms), and return the stamp for
+    the journal. Log time never decreases, so a log_ms below the current one is raised to it."""
     wall_ms, log_ms = STAMP.unpack(stamp)
     ctx.wall_ms = ctx.tree.wall_ms = wall_ms
     ctx.tree.wall_packed = stamp[:8]

@@ -1,4 +1,7 @@
-"""Paces the ACL checks of reads, whose cost depends on stored ACLs and not on the request."""
+"""Makes reads yield to the event loop during slow ACL checks.
+
+The cost of a check depends on the stored ACL, so even a small request can be slow.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from coord.model.steps import Steps
 class AclLoader:
     """Decodes long ACLs in steps, for all readers of one tree.
 
-    Long ACLs are decoded one at a time, and every waiting request advances the oldest load.
+    Long ACLs are decoded one at a time: every waiting request works on the ACL requested first.
     Concurrent requests therefore decode an ACL only once, and at most one ACL is partly decoded.
     """
 

@@ -29,8 +29,8 @@ def changes_backwards(
 ) -> Iterator[Earlier | None]:
     """Yield the retained changes up to revision ``newest`` whose paths start with ``root``.
 
-    The caller may pause after any item, and entries may be applied meanwhile. An item of None only
-    offers such a pause.
+    The caller may yield to the event loop after any item, and entries may be applied meanwhile.
+    An item of None carries no change, and only gives the caller a chance to yield.
     """
     prefix = root.encode()
     while newest > (journal := new_journal()).floor:

@@ -1,4 +1,4 @@
-"""Decodes large journal rows over several requests, each of which has a budget."""
+"""Decodes large journal rows over several requests, each of which may do only limited work."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ if TYPE_CHECKING:
 KEPT_BYTES_MAX: Final = 64 * MIB
 KEPT_ROWS_MAX: Final = 128
 KEPT_ROWS_MIN: Final = 4
-"""One step needs up to three rows at once, and would never finish if they evicted each other."""
+"""The cache keeps this many rows even above KEPT_BYTES_MAX. A request can need three rows at once
+to make progress, and would never finish if they evicted each other."""
 FREED_AT_ONCE: Final = 5_000
-"""The number of changes to free in one step. Rows are freed whole, so a step can exceed it."""
+"""``forget_rows`` frees whole rows, and yields once it has freed at least this many changes."""
 _CHANGE_BYTES: Final = 200
 """The memory of a decoded change, besides its records."""
 
@@ -69,7 +70,7 @@ def forget_rows(kept: dict[int, DecodedRow]) -> Iterator[None]:
 
 
 class BudgetedHistory:
-    """One request's ``TreeView`` and journal, with a budget for decoding large rows.
+    """Reads the tree and the journal for one request, with a budget for decoding large rows.
 
     Methods raise BudgetSpentError when the budget runs out. The work is not lost, because the
     reader caches large rows between requests, by revision, least recently used first.
@@ -98,7 +99,8 @@ class BudgetedHistory:
         return self._reader.packed_acl(path)
 
     def last_packed_acl(self, path: str) -> bytes | None:
-        """As ``TreeReader.last_packed_acl``, but decoding the delete counts against the budget."""
+        """A znode's packed ACL, or its last one if it was deleted. Decoding the journal row of the
+        delete counts against the budget."""
         if (packed := self.packed_acl(path)) is not None:
             return packed
         row = self.journal.row_at(self._reader.last_revision(path))
@@ -109,7 +111,7 @@ class BudgetedHistory:
 
     def _decoded(self, row: Row) -> DecodedRow:
         if not row.spilled:
-            # At most eight changes, which the caller's own limits cover.
+            # A row that holds its changes inline has at most eight, so it is not charged.
             small = DecodedRow(self.journal.each_change(row))
             small.advance(sys.maxsize)
             return small

@@ -1,4 +1,4 @@
-"""Lists a session's ephemeral znodes for reports, a page per step."""
+"""Lists a session's ephemeral znodes for display, yielding to the event loop between pages."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ READ_AT_ONCE: Final = 1_000
 def owned_in_steps(
     reader: Callable[[], TreeReader], session: int
 ) -> Generator[None, None, list[str]]:
-    """As ``TreeReader.owners``, but in steps. The pages may be read at different revisions."""
+    """The sorted paths of up to EPHEMERALS_LISTED_MAX of a session's ephemeral znodes. The pages
+    may be read at different revisions."""
     paths, cursor = reader().owned_page(session, b"", READ_AT_ONCE)
     while cursor and len(paths) < EPHEMERALS_LISTED_MAX:
         yield

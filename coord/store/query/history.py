@@ -3,9 +3,10 @@
 A row describes one log entry. A row with many changes is *spilled*: its changes are stored in
 separate records (see ``journal_rows``).
 
-A ``JournalReader`` is valid only until the next batch is applied. Functions that pause therefore
-take ``new_journal``, call it again after a pause, and check that the revisions they need have not
-been trimmed. Work is measured in bytes read, plus the weights below.
+A ``JournalReader`` is valid only until the next batch is applied. Functions that *pause* (yield to
+the event loop) therefore take ``new_journal``, call it again after a pause, and check that the
+revisions they need have not been trimmed from history. A *step* is the work between two pauses.
+Work is measured in bytes read, plus the weights below.
 """
 
 from __future__ import annotations
@@ -117,7 +118,8 @@ class JournalReader:
                     yield row
 
     def step_end(self, index: int, until: int) -> int:
-        """The revision, at most ``until``, up to which one step can read ``rows_after``."""
+        """The revision, at most ``until``, at which ``rows_after(index)`` should stop so that it
+        does about one step's work."""
         work = 0
         for block, record in self._blocks(index, until):
             work += len(record) + JOURNAL_BLOCK_ENTRIES * ROW_WEIGHT
@@ -298,7 +300,7 @@ def summaries_after(
 
 
 def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
-    size = 0  # The records count twice, because decoding will read them again.
+    size = 0  # Counted on top of ``journal.work``, because decoding will read the records again.
     for packed in journal.records(row):
         size += len(packed)
         if row.spilled:

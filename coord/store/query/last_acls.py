@@ -11,7 +11,8 @@ from coord.store.query import history
 from coord.store.tables.journal_rows import Row, count_changes, search_pattern
 
 STEP_WORK: Final = 2 * MIB
-"""The work that all searches together may do in one step, in units of ``JournalReader.work``."""
+"""The work that all searches together may do before one yields to the event loop. Work is measured
+in bytes of the journal read, plus DECODE_WEIGHT for each decoded change."""
 DECODE_WEIGHT: Final = 1 * KIB
 """The work of decoding one change."""
 KEPT_ROWS_MAX: Final = 64
@@ -24,8 +25,9 @@ _ITEM_BYTES: Final = 150
 class LastAcls:
     """The packed ACLs of the znodes that one entry deleted.
 
-    Decoding the end of a large session takes about 200 ms, so only the pieces that mention a
-    requested path are decoded. Several searches may be in progress at once.
+    Decoding an entry that ends a session with many ephemeral znodes takes about 200 ms. The entry's
+    changes are therefore split into pieces, and only those that mention a requested path are
+    decoded. Several searches may be in progress at once.
     """
 
     def __init__(self, row: Row) -> None:
@@ -35,9 +37,11 @@ class LastAcls:
         self.found: dict[str, bytes] = {}
         """The packed ACLs found so far. A path's ACL is final only after a search for that path."""
         self._pieces: dict[int, list[bytes]] = {}
-        """The undecoded pieces of the records that had a match, by record number."""
+        """The undecoded pieces of each journal record that matched a search, by the record's number
+        within the row."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
-        """A transaction that also creates znodes may delete a path twice."""
+        """Whether a search must decode every piece instead of stopping at the first match. A
+        transaction that also creates znodes may delete a path twice, and the last delete counts."""
 
     def search(self, new_journal: Callable[[], history.JournalReader], path: str) -> Iterator[int]:
         """Add the path to ``found`` if the entry deleted it, yielding the work of each step.
@@ -76,8 +80,8 @@ class LastAcls:
 class RecentDeletes:
     """Caches the ``LastAcls`` of recently searched entries.
 
-    A caller that asks for one znode of a large delete usually asks for the others too, and may
-    alternate between several deletes.
+    When one entry has deleted many znodes, a request for one of their ACLs is usually followed by
+    requests for the others. Requests may also alternate between several such entries.
     """
 
     def __init__(self) -> None:
@@ -87,7 +91,8 @@ class RecentDeletes:
     def search(
         self, new_journal: Callable[[], history.JournalReader], path: str, revision: int
     ) -> Iterator[int]:
-        """Run ``LastAcls.search`` on a revision. Afterwards it is in ``kept``, if it has a row."""
+        """Run ``LastAcls.search`` on a revision. If the revision has a journal row, the result is
+        then in ``kept[revision]``."""
         deleted = self.kept.get(revision)
         if deleted is None:
             journal = new_journal()

@@ -209,11 +209,12 @@ class TreeReader:
         return packed_acl_of(record) if self.is_restricted else b""
 
     def load_acl(self, path: str) -> Iterator[None]:
-        """``AclLoader.load`` for a znode, if it exists. The steps do not use this reader."""
+        """Decode and cache a znode's ACL, yielding during slow work, so that a following check is
+        quick. The returned iterator stays valid if this reader is refreshed or closed."""
         return self.acl_loader.load(self.packed_acl(path) or b"")
 
     def load_last_acl(self, path: str) -> Iterator[None]:
-        """``find_last_acl``, and then ``AclLoader.load`` for the result."""
+        """Like ``load_acl``, but for a deleted znode it first finds the last ACL in history."""
         yield from self.find_last_acl(path)
         if not self._is_closed:
             yield from self.acl_loader.load(self.last_packed_acl(path) or b"")
@@ -260,9 +261,9 @@ class TreeReader:
         there are more.
 
         The descendants of a znode for which ``enter`` is false are skipped. A page ends early if
-        its records are unusually large or its ACLs are long. In the second case it ends before
-        ``enter`` is called for its last znode, so that the caller can load that ACL in steps first.
-        The next page may be empty.
+        its records are unusually large or its ACLs are long. With long ACLs, the page ends before
+        ``enter`` is called for its last znode, so that the caller can ``load_acl`` for that znode
+        first. The next page may be empty.
         """
         found: list[tuple[str, bytes]] = []
         room, acl_room = MIB + limit * _USUAL_RECORD_BYTES, acls.STEP_BYTES
@@ -274,7 +275,7 @@ class TreeReader:
             room -= len(record)
             if _shape_of(record, FLAGS_AT)[1] > UNPACED_BYTES_MAX:
                 before, packed = packed, packed_acl_of(record)
-                if len(packed) > KIB or packed != before:  # A shared one is decoded only once.
+                if len(packed) > KIB or packed != before:  # A short repeated ACL is decoded once.
                     acl_room -= len(packed)
                 if acl_room < 0:
                     return found, True
@@ -332,10 +333,10 @@ class TreeReader:
         return None if packed is None else acls.unpack(packed)
 
     def quick_last_acl(self, path: str) -> tuple[Acl, ...] | None:
-        """``last_acl`` for a caller that cannot pause.
+        """Like ``last_acl``, for code that cannot yield to the event loop.
 
-        Returns an ACL that denies all access if the real one must be found or loaded in steps, or
-        if the budget for such work since the last applied batch is used up.
+        Returns an ACL that denies all access if finding or decoding the real one would take long.
+        All calls share a budget for such work, which is renewed after each applied batch.
         """
         if path in self._slow_paths:  # Even reading the record again would be slow.
             return _NO_ACCESS
@@ -367,10 +368,10 @@ class TreeReader:
         return None if deleted is None else deleted.found.get(path)
 
     def find_last_acl(self, path: str) -> Steps[None]:
-        """Search history in steps, so that a following ``last_packed_acl`` is quick.
+        """Search history for a deleted znode's ACL, so that the next ``last_packed_acl`` is quick.
 
-        The search stops if the reader is closed. Work adds up across calls, so a series of short
-        searches pauses too.
+        The search yields during slow work, and stops if the reader is closed. Work adds up across
+        calls, so a series of short searches yields too.
         """
         revision = 0 if self._find(path) else self.last_revision(path)
         if revision <= self.floor:
@@ -384,7 +385,8 @@ class TreeReader:
                     return
 
     def _search_quickly(self, path: str) -> bool:
-        """Whether the search for a missing znode's ACL ended within this batch's budget."""
+        """Search history for a missing znode's last ACL, and return whether the search finished
+        within the budget of ``quick_last_acl``."""
         revision = self.last_revision(path)
         if revision <= self.floor:
             return True
@@ -403,7 +405,7 @@ class TreeReader:
 
         Stops at the end of the revision in which ``limit`` changes are reached, unless it is 0.
         With ``unread``, values that are stored as blobs are left out, and their keys are added to
-        it. Raises CompactedError at the first step if ``revision`` is below ``floor``.
+        it. The first ``next`` raises CompactedError if ``revision`` is below ``floor``.
         """
         return changes_after(self.journal(), revision, limit, unread, until)
 
@@ -461,7 +463,7 @@ class TreeReader:
         self._move_to(state)
 
     def _move_to(self, state: State | None) -> None:
-        """Set the revision, and reset the budgets for work that reads may do without a pause."""
+        """Set the revision, and reset the budgets for work that reads may do without yielding."""
         assert state is not None, "the state machine has initialised the tree"
         self._quick_bytes = self._quick_work = self._search_work = 0
         self._slow_paths: set[str] = set()
@@ -553,7 +555,8 @@ class TreeReader:
                 levels.append((here, self._all_children(here, record)))
 
     def _all_children(self, path: str, parent: bytes) -> Iterator[tuple[str, bytes]]:
-        """All children of the znode whose record is ``parent``. Their number is checked last."""
+        """All children of the znode whose record is ``parent``. After the last, their number is
+        checked against the record's child count."""
         found = 0
         for child in self._children(path, ""):
             yield child

@@ -1,6 +1,6 @@
 """The state digest: Σ mix64(crc32(key ‖ record)) mod 2⁶⁴ over all replicated records.
 
-A sum is independent of order, so it can be updated incrementally: subtract the old record's term
+A sum is independent of order, so it can be updated incrementally: subtract the old record's summand
 and add the new one's. Both come from the records' existing checksums.
 """
 

@@ -31,7 +31,8 @@ class PackedResults:
 
 
 def decode_ended(record: bytes) -> dict[str, Any]:
-    """The fields of an unsealed record of table ``ended``, with "results" as PackedResults."""
+    """Decode a record of table ``ended``, given without its checksum. The field "results" is
+    returned as PackedResults."""
     unpacker = unpacker_of(record, use_list=False)
     fields: dict[str, Any] = {}
     for _ in range(unpacker.read_map_header() - 1):

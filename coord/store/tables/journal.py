@@ -49,7 +49,7 @@ class JournalTail(NamedTuple):
         return cls(block, parts, crc32(body, crc32(block_key(block))))
 
     def record(self) -> tuple[bytes, bytes] | None:
-        """The block's key and sealed record, or None if it has no rows."""
+        """The block's key and its record with the checksum, or None if it has no rows."""
         if not self.parts:
             return None
         return block_key(self.block), b"".join((self.crc.to_bytes(CRC_BYTES, "big"), *self.parts))

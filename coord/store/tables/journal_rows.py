@@ -10,7 +10,7 @@ commands without effect, have no row. Row layout:
     28      2     kind: operation number
     30      4     code of the outcome
     34      24    session, seq, acked
-    58      1     separate records that hold the changes, under block ‖ index [‖ number u8]
+    58      1     number of separate records that hold the changes (keys: ``spill_key``)
     59      1     length of the address
     60      4     length of the extra part
     64            address of the session's client; extra: nothing, or msgpack [who, detail]; changes
@@ -94,7 +94,7 @@ class Row(NamedTuple):
 
     @property
     def who(self) -> Any:
-        """The caller's identities, or None if it has only world:anyone."""
+        """The writing client's identities, or None if it has only world:anyone."""
         return msgpack.unpackb(self.extra, use_list=False)[0] if self.extra else None
 
     @property
@@ -207,7 +207,7 @@ def count_changes(packed: bytes, most: int) -> int:
 def search_pattern(path: bytes) -> bytes:
     """Bytes that every record of the znode contains. The length in front of a path keeps those of
     its descendants from matching."""
-    # Preparing the search for a long path would take milliseconds.
+    # Only the end of a long path is used, as ``find`` would take milliseconds to prepare for it.
     return (
         path[-_PATTERN_BYTES_MAX:]
         if len(path) > _PATTERN_BYTES_MAX

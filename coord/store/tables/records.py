@@ -1,8 +1,8 @@
 """Reads and writes one table within the current apply batch.
 
-The batch's changes are in the table's ``fresh`` layer until it commits. Records there start with a
-placeholder such as ``NO_CRC``. Their offsets thus match the stored form, and a record that changes
-often is checksummed once per batch.
+Until the batch commits, its changes are in the table's ``fresh`` dictionary. Records there start
+with a placeholder for their checksum, such as ``NO_CRC``. Their offsets thus match the stored form,
+and a record that changes often is checksummed once per batch.
 """
 
 from __future__ import annotations

@@ -25,12 +25,13 @@ from coord.store.engine.kv import Environment, Table
 FORMAT_VERSION: Final = 1
 """The version of the tree environment's layout."""
 NEWEST_FORMAT: Final = 3
-"""The format in the state record follows the feature level. The layout is the same, but an older
-release checks only this number when it opens a tree. This version refuses a newer one."""
+"""The highest ``State.format`` that this release opens. A tree's format rises with the feature
+level even though its layout stays the same, because the format is the only number that an older
+release checks when it opens a tree."""
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)
-"""The placeholder for the checksum of a changed record. The commit fills in the real one."""
+"""The placeholder for the checksum of a changed record. The batch's commit replaces it."""
 
 U64: Final = struct.Struct(">Q")
 _CRC: Final = struct.Struct(">I")
@@ -74,7 +75,7 @@ class Tables(NamedTuple):
 COPIED_BYTES_MAX: Final = 4_096
 """Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
-"""Tables whose records already have a checksum when they are stored, so the commit adds none."""
+"""Tables whose writers compute the records' checksums themselves, so ``WriteBehind`` adds none."""
 DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 
@@ -179,7 +180,8 @@ def _blake2b(text: bytes) -> bytes:
 
 
 _long_hash: Final = lru_cache(4)(_blake2b)
-"""A request needs its key several times, and hashing a megabyte takes 3 ms."""
+"""Caches the hashes of very long paths and names. A request computes its znode's key several times,
+and hashing a megabyte takes 3 ms."""
 
 
 def children_range(prefix: bytes, after: bytes = b"") -> tuple[bytes, bytes | None]:

@@ -1,7 +1,7 @@
 """The table of open sessions, with their sequence numbers and stored write results.
 
 The table is kept in memory. A row is written on open and attach, and changed rows are checkpointed
-every 1,024 entries. Later changes are recovered from the journal.
+every 1,024 entries. After a restart, changes since the last checkpoint are read from the journal.
 
 A row depends only on the log; ``changed_index`` is the last entry that changed it. Servers may
 differ in which unchanged rows a checkpoint rewrites, so a record must not depend on when it was

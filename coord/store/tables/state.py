@@ -17,11 +17,11 @@ _FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, typ
 class State(NamedTuple):
     """The state after entry ``applied``. It is stored in ``meta``, outside the digest.
 
-    ``size`` counts the key and record bytes that the digest covers. ``history_size`` is the share
-    of the journal and of the blobs that only history refers to. ``first_block`` is the oldest
-    journal block that has not been dropped. ``oldest_ms`` is the log time of the oldest journal
-    row, or None if unknown. ``ended_due`` is the log time at which the next record of an ended
-    session may be deleted, or None if there is no such record.
+    ``size`` counts the key and record bytes that the digest covers. ``history_size`` is the part of
+    ``size`` taken by the journal and by large values that only history refers to. ``first_block``
+    is the oldest journal block that has not been dropped. ``oldest_ms`` is the log time of the
+    oldest journal row, or None if unknown. ``ended_due`` is the log time at which the next record
+    of an ended session may be deleted, or None if there is no such record.
     """
 
     format: int

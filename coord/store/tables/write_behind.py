@@ -1,4 +1,4 @@
-"""Buffers the tree's commits in memory and flushes them to the engine together (``flush``).
+"""Buffers the tree's commits in memory and flushes them together to the storage engine (LMDB).
 
 The file may lag because the log can replay the missing entries after a crash. One engine
 transaction thus covers thousands of entries, and a page that changes often is written once. A flush
@@ -7,7 +7,8 @@ includes the applied index, so the file always holds the state after some entry.
 A table's layers, newest first, are ``fresh`` (the open write transaction), ``committed``,
 ``flushing`` (what was committed when the current flush began) and the engine. A failed flush keeps
 its layer and is retried. A commit computes the records' checksums and their share of the digest, so
-a flush only copies records, and nothing that readers see depends on it.
+a flush only copies records, and nothing that readers see depends on it. A record that has its
+checksum is *sealed*. Long commits and flushes run in *steps*, between which other work may run.
 
 The buffer is not thread-safe, and its views always show the latest commit. ``pinned`` returns a
 stable view. For access from another thread, use the engine that ``flushed_engine`` returns.
@@ -41,23 +42,24 @@ if TYPE_CHECKING:
     from coord.store.tables.state import State
 
 FLUSH_CHANGES: Final = 98_304
-"""A flush is due after so many entries or changes, because a restart has to replay them."""
+"""A flush is due after this many entries or changes, because a restart has to replay them."""
 HIDDEN_MAX: Final = 4_096
-"""A flush is due when scans of a table may have to pass so many deleted records."""
+"""A flush is due when a table of ``_SCANNED`` has this many unflushed deletes, because scans may
+have to skip the deleted records, which the engine still holds."""
 _SCANNED: Final = ("nodes", "reap")
 """The tables in which the same ranges are scanned again and again."""
 PAGE_BYTES: Final = 4 * KIB
 EARLY_FLUSH_BYTES: Final = 2 * MIB
-"""A flush is due at this size plus a page per change. Large values share no pages, so gathering
-them would only lengthen the commit."""
+"""A flush is due when the buffered bytes reach this size plus a page per change, which happens with
+large values. Those share no pages, so buffering more would only lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A flush that writes at least this much runs on a thread, if the engine supports that."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
-"""The lower threshold for a flush of large values. Such a flush spends its time in the kernel,
-which can take 15 ms per MiB to find new pages, and hardly needs the interpreter's lock."""
+"""A flush of mostly large values runs on a thread from this size. It hardly needs the interpreter's
+lock, because it spends its time in the kernel, which can take 15 ms per MiB to find new pages."""
 WAITING_CHANGES_MAX: Final = 1_536
-"""A flush stops waiting for writeback after so many new changes. It must end before the buffer is
-full, or apply would stop."""
+"""A large flush first waits for earlier flushes to reach the disk, but only until this many new
+changes are buffered. The flush must end before the buffer is full, or apply would stop."""
 RECORD_BYTES: Final = 128
 """Memory that a buffered record takes besides its key and its bytes."""
 
@@ -66,7 +68,8 @@ STEP_RECORDS: Final = 384
 STEP_BYTES: Final = 1 * MIB
 """A step also ends once it has written or replaced this many bytes."""
 MERGED_RECORDS: Final = 2_048
-"""A commit that changes more records of a table is merged into a copy of its layer, in steps."""
+"""A commit that changes more than this many records of a table is merged, in steps, into a copy of
+the table's ``committed`` layer. The copy then replaces the layer."""
 LARGE_RECORD_BYTES: Final = 128 * KIB
 """From this size, a record's checksum and length are kept in memory (``BehindTable.large``)."""
 
@@ -115,16 +118,18 @@ class BehindTable:
         self.written = SortedLayer(self.fresh)
         """A sorted view of ``fresh``, for scans."""
         self.found: dict[bytes, tuple[int, int]] = {}
-        """Checksum and length of what the open transaction has read from the engine, so that its
-        commit need not look again. Both are 0 for a key without a record."""
+        """Checksum and length of each record that the open transaction has read from the engine, so
+        that its commit can update the digest without a second read. Both are 0 for a key without a
+        record."""
         self.committed = Overlay()
         self.flushing = Overlay()
-        """Invariant: it is replaced but never changed, so threads and views can share it."""
+        """Invariant: this layer is replaced, never changed, so threads and views can share it."""
         self.merged: Overlay | None = None
         """The value of ``committed`` after the next commit, if ``merge_ahead`` has prepared it."""
         self.large: dict[bytes, tuple[int, int]] = {}
         """Checksum and length of the large records that this process has written. Replacing or
-        deleting one needs them, and the engine would read all of it from disk."""
+        deleting a record needs both for the digest and size, and getting them from the engine would
+        read the whole record from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
         """A callback for a committed record that is assembled only when the table is read or
         flushed: the incomplete journal block. It returns (key, record), or None if nothing
@@ -227,8 +232,8 @@ class WriteBehind:
         self.head: State | None = None
         """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
-        """The digest and size after the last commit. The state machine sets them at its start, and
-        accounts for the tables that it seals itself."""
+        """The digest and size after the last commit. The state machine sets them at startup, and
+        adds the journal's share itself, because ``commit`` leaves out SEALED_BY_WRITER tables."""
         self.before_flush: Callable[[], None] = _nothing
         """Called when a flush begins, so that the state machine can add its state record."""
         self.flushes = 0
@@ -254,9 +259,11 @@ class WriteBehind:
         self._has_failed = False
         """Whether the last attempt to flush failed."""
         self._is_urgent = False
-        """Whether the caller is blocked until the flush ends."""
+        """Whether the blocking ``flush`` method is running. The flush then does not wait for
+        earlier ones to reach the disk, and blocks on its thread instead of yielding."""
         self.is_waiting = False
-        """Whether the flush is waiting for a thread. Its steps return at once meanwhile."""
+        """Whether the flush is running on a thread, or waiting for the disk before it starts one.
+        Meanwhile ``flush_step`` returns at once."""
         self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
@@ -311,7 +318,7 @@ class WriteBehind:
                 view.close()
             self._txn.close()
             self._engine.close()
-            # These refer to the state machine. The cycles would keep it until a full collection.
+            # These refer to the state machine. The cycles would keep it alive until a full GC.
             self.before_flush = _nothing
             for table in self._tables.values():
                 table.late = None
@@ -452,7 +459,8 @@ class WriteBehind:
         engine: Any = self._engine
         self.is_waiting = True
         try:
-            # Otherwise dirty pages pile up until Linux writes them all, ahead of the log's commits.
+            # Wait for earlier flushes to reach the disk. Otherwise dirty pages pile up until Linux
+            # writes them all at once, which delays the Raft log's writes.
             while after_writeback and not self._is_urgent and engine.is_writing_back():
                 if self._changes >= WAITING_CHANGES_MAX:
                     break
@@ -528,8 +536,8 @@ class WriteBehind:
         changed = [table for table in self._tables.values() if table.fresh]
         records = size = 0
         for table in changed:
-            # Otherwise a read between two steps could add the ``late`` record after ``seal`` has
-            # classified its key as new.
+            # Add the ``late`` record first. Otherwise a read between two steps could add it after
+            # ``seal`` has classified its key as new.
             self.complete(table)
             keys, at = list(table.fresh), 0
             while at < len(keys):
@@ -628,7 +636,7 @@ class LiveView:
         return self.env.get(key, default, db)
 
     def base(self) -> ReadTxn:
-        """The engine under the layers."""
+        """The engine's read transaction, which excludes the in-memory layers."""
         return self.env.engine_txn
 
     def layers(self, table: BehindTable) -> tuple[Overlay, ...]:

@@ -33,12 +33,12 @@ NULL: Final = 8
 WIDE: Final = 16
 """The path or the ACL is longer than 65,535 bytes."""
 WAITER: Final = 32
-"""A contender that accepts a grant from ``coord.store.apply.lock_grants``."""
+"""A lock contender to which the server may pass the lock directly (``apply.lock_grants``)."""
 
 NODE: Final = struct.Struct(">IqqqqiiiQiiqQBHH")
 """crc, the eleven fields of Stat, changed, flags, ACL length, path length."""
 STAMPED: Final = struct.Struct(">IqqqqiiiQiiqQ")
-"""The start of a record: crc, Stat and changed."""
+"""The start of a record: crc, Stat and ``changed``, the revision of the last data or ACL change."""
 INITIAL: Final = struct.Struct(">4x8s8s8s8s12xQi4x8s8s")
 """``STAMPED`` for a new znode, with the revisions and times already packed: czxid, mzxid, ctime,
 mtime, owner, data length, pzxid, changed."""
@@ -46,8 +46,8 @@ WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
 """The fields that a set reads from the old record: czxid, ctime, version, (cversion, aversion,
 owner), (child count, pzxid), changed, flags, ACL length, path length."""
 REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
-"""The fields that a set writes: czxid, mzxid, ctime, mtime, version, (…), data length, (…),
-changed. Fields that are only copied stay packed, including the two groups of ``WRITTEN``."""
+"""The fields that a set writes: czxid, mzxid, ctime, mtime, version, (cversion, aversion, owner),
+data length, (child count, pzxid), changed. Fields that are only copied stay packed."""
 CHILDREN: Final = struct.Struct(">iiQiiq")
 """The fields at CHILDREN_AT: cversion, aversion, owner, data length, child count, pzxid."""
 DELETABLE: Final = struct.Struct(">36xi8xQ4xi")
@@ -173,8 +173,8 @@ def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
     """Convert a command's ACL to its stored form, which is empty for the open ACL.
 
     ``acl.unpack`` is the inverse. Raises InvalidAclError if the ACL is empty or too long, has a
-    malformed entry, or is a string. The gateway replaces an invalid ACL with such an error message
-    instead of refusing the write, because other errors take precedence.
+    malformed entry, or is a string. A string is an error message that the gateway has put in place
+    of an invalid ACL. It does not refuse the write itself, because other errors take precedence.
     """
     if entries == _OPEN_WIRE:
         return b""
