@@ -299,7 +299,8 @@ def step_down(raft: Raft, reason: str) -> None:
 
 
 def _best_successor(raft: Raft) -> NodeId:
-    """The active voter with the highest match index, if that covers the commit index."""
+    """Of the voters heard from within the shortest election timeout, the one with the highest match
+    index. NO_NODE if none of them has all committed entries."""
     candidates = [
         (progress.match, -node)
         for node, progress in raft.progress.items()

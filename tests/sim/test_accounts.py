@@ -120,7 +120,8 @@ def test_only_the_current_password_logs_in(made, password, code, is_right):
 
 
 def test_a_write_keeps_its_login(made):
-    """The checker rejects a write that is logged without its client's login, as it evades roles."""
+    """The checker rejects a write whose log entry lacks the identity that its client logged in
+    with. The user's roles would not restrict such a write."""
     made.who = None
     made.set("/b", b"x").logins = (made.history.logins[0],)
 

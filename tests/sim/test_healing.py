@@ -18,7 +18,8 @@ def _cluster(nodes: int, core: int) -> Cluster:
 
 
 def test_a_bare_majority_will_do() -> None:
-    """If all servers are intact, the chosen set is a bare majority that varies with the plan."""
+    """If no server has lost data, ``choose_core`` picks a bare majority to heal first.
+    ``Plan.core`` decides which one."""
     cores = set()
     for number in range(8):
         cluster = _cluster(3, number)

@@ -37,7 +37,8 @@ def _fails_if(condition: Callable[[Plan], bool], name: str = "commit-monotonic")
 
 
 def test_findings_have_stable_names() -> None:
-    """A failure's name is its invariant, its rule or ``progress``, without details of the run."""
+    """A failure is named after the violated invariant or checker rule, or ``progress`` if the
+    cluster got stuck. The name omits details such as server ids and terms."""
     problems = [
         "InvariantViolation: one-vote-per-term: n1 voted for 2 and 3 in term 7",
         "revision_order/real-time: c1 …",

@@ -95,8 +95,8 @@ HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 HISTORY_BYTES_MAX: Final = 512 * KIB
 """The bytes of values on one page. The page ends with the revision that exceeds this."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
-"""A page ends once its encoded ACLs exceed this size. The ids in a long ACL count towards
-HISTORY_BYTES_MAX only later, once the ACL is decoded."""
+"""A page also ends once its encoded ACLs exceed this size. ``_page`` does not decode ACLs longer
+than UNPACED_BYTES_MAX, so it cannot count their identities towards HISTORY_BYTES_MAX."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
 (whether members that are not named stay), and optionally ``addresses``

@@ -244,7 +244,8 @@ def _fill(
 
 
 class _Page:
-    """Collects the root, its deleted ancestors and, if ``recursive``, its descendants."""
+    """Collects one page of changed znodes from among ``root``, its deleted ancestors and, if
+    ``recursive``, its descendants."""
 
     def __init__(
         self,

@@ -61,7 +61,7 @@ Numbers = dict[str, int]
 
 
 class QuotaTree(Protocol):
-    """The part of an apply batch's tree that quota accounting uses."""
+    """The attributes and methods of ``apply.tree.Tree`` that quota accounting needs."""
 
     txn: BehindWriter
     tables: Tables

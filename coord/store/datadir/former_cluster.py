@@ -27,7 +27,8 @@ class FormerCluster:
     session_wait_ms: int
     """How long clients may keep using their locks after the former cluster has stopped."""
     replaced: bool = False
-    """Whether the first start has completed its checks that the former cluster has stopped."""
+    """Whether the restored server has finished waiting for the former cluster to stop, or has found
+    it running at other addresses. Later starts skip the wait."""
 
 
 def read(directory: Path) -> FormerCluster | None:
