@@ -26,14 +26,14 @@ class RaftConfig:
     heartbeat_ticks: int = 5
     """The interval between heartbeats, and between retries of lost entries and reads."""
     failover_jitter_ticks: int = 1
-    """After the link to the leader closes, a follower delays its campaign by a random number of
-    ticks below this. The default gives no delay, because the ticks of different servers are out of
-    phase anyway."""
+    """When the link to the leader closes, a follower waits a few ticks before it campaigns. A
+    random number of ticks below this value is added to that wait. The default adds none, because
+    the ticks of different servers are out of phase anyway."""
     stuck_commit_ticks: int = 100
     """A leader with pending entries steps down if its commit index or disk stalls this long."""
 
     max_slice_bytes: int = MIB
-    """The limit on the entries in one AppendEntries. A larger entry is sent alone."""
+    """The limit on the bytes of entries in one AppendEntries. A larger entry is sent alone."""
     max_inflight: int = 64
     """The most unacknowledged AppendEntries messages for one follower."""
     max_inflight_bytes: int = 8 * MIB

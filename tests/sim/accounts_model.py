@@ -109,7 +109,8 @@ class Accounts:
         return ("sasl", name), ("proof", f"password:{user.password_version}")
 
     def allows(self, who: Identities, path: str, wanted: int) -> bool:
-        """Whether the roles of ``who`` grant ``wanted`` on ``path``. True without a login."""
+        """Whether the roles of ``who`` grant ``wanted`` on ``path``. Roles do not restrict a client
+        that has not logged in as a user, so the result is then True."""
         proven = dict(who)
         if "proof" not in proven:
             return True

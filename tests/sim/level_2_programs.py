@@ -37,7 +37,8 @@ USERS: Final = ("ann", "bob")
 
 
 def setup(programs: tuple[str, ...]) -> list[Intent]:
-    """The znodes that these workloads need, if they are among ``programs``."""
+    """Return the creates of the znodes that ``Bulk`` and ``User`` need, if ``programs`` has
+    them."""
     paths = {"bulk": (WIDE,), "user": TEAM_PATHS}
     return [create(path) for name in paths if name in programs for path in paths[name]]
 
@@ -54,12 +55,13 @@ class Bulk:
         self._stream = stream
         self._entry_bytes = entry_bytes
         self._groups: list[list[str]] = []
-        """The groups that probably exist. A wrong guess only makes a transaction fail."""
+        """The groups of znodes that probably exist. If one does not, a transaction fails
+        harmlessly."""
         self._made = 0
         self._closing = False
 
     def next(self) -> Intent | None:
-        """Return a listing, a request from ``_wide``, or a change of a whole group."""
+        """Return a listing, a request on a znode below WIDE, or a change of a whole group."""
         if self._closing:
             return None
         stream = self._stream
@@ -106,7 +108,7 @@ class Bulk:
         )
 
     def answered(self, op: Op) -> None:
-        """After a close, a new session starts without znodes."""
+        """Forget the groups after a close, which deletes the session's ephemeral znodes."""
         if op.kind == "close":
             self._closing = False
             self._groups.clear()

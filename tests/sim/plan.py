@@ -130,14 +130,14 @@ class Knobs:
     """The size above which a revision's watch events are sent in parts."""
     node_writes_in_flight: int = 20_000
     command_bytes: int = 0
-    """A write larger than this is split over several log entries, which needs feature level 2. Here
-    and below, 0 keeps the server's own values."""
+    """A write larger than this is split over several log entries, which needs feature level 2. For
+    this field and the next two, 0 keeps the server's own thresholds."""
     step_operations: int = 0
-    """Scales the sizes above which a command is decoded, applied and committed in steps, between
-    which the server can do other work."""
+    """The sizes above which a command is decoded, applied and committed in steps are set to
+    multiples of this (see ``rare_paths.THRESHOLDS``)."""
     listed_names: int = 0
-    """Scales the number of children above which a znode is listed in steps. Changes made meanwhile
-    are merged into the list."""
+    """The numbers of children above which a znode is listed in steps are set to multiples of this.
+    Changes made between the steps are merged into the list."""
     slice_end_percent: int = 0
     """The chance that a time slice ends at any one step. See ``time_slices``."""
 

@@ -30,7 +30,8 @@ from tests.sim.history import UNKNOWN_REVISION, WRITE_KINDS, History, Op, Outcom
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})
 """Errors that are recorded as FAIL, because the write was not executed."""
 READ_RESULTS: Final = frozenset({NoNodeError.code, NoAuthError.code})
-"""Errors of a read that follow from the tree, so that the model can check them."""
+"""The read errors that depend only on the tree's contents. The checkers can verify them like any
+other result of a read."""
 NAMES: Final[dict[type, str]] = {
     rq.Create: "create",
     rq.Delete: "delete",
@@ -68,10 +69,12 @@ class Waiting:
         self._told = True
         op = self.op
         op.code, op.revision, op.body = 0, reply.revision, reply.body
-        # The library reports success for closing an expired session, but this write did not end it.
+        # The library reports a close as successful if the session had already expired. The close
+        # request did not end that session, so it is not recorded as OK.
         closed_anyway = op.kind == "close" and reply.xid == 0
         if op.kind == "children" and op.body[2]:
-            op.revision = UNKNOWN_REVISION  # The model cannot check a partial listing.
+            # The listing is incomplete, so the checkers cannot compare it with their model tree.
+            op.revision = UNKNOWN_REVISION
         self._recorder.ended(self, Outcome.INFO if closed_anyway else Outcome.OK)
         if self._behind is not None:
             self._behind.set_result(reply)
@@ -81,13 +84,14 @@ class Waiting:
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
         if error.definite:
-            # An error counts as OK if the replicated state decided it, for a write with a sequence
-            # number or a read with a known revision. Other definite errors are FAIL.
+            # An error is recorded as OK, meaning that the operation executed, if it came from the
+            # replicated state and can be located in the log: by a write's sequence number or a
+            # read's revision. Other definite errors are recorded as FAIL.
             decided = isinstance(error, RequestError) and error.code not in NO_ENTRY
             is_placed = self.op.seq != 0 or self.refused_at != UNKNOWN_REVISION
             outcome = Outcome.OK if decided and is_placed else Outcome.FAIL
         if outcome is Outcome.FAIL and not self.operation.seq:
-            self.op.seq = 0  # The next write reuses its sequence number.
+            self.op.seq = 0  # The next write reuses this failed write's sequence number.
         self.op.code, self.op.revision = error.code, self.refused_at
         self._recorder.ended(self, outcome)
         if self._behind is not None:
@@ -141,7 +145,8 @@ class SessionRecorder:
             operation.waiter = waiting
 
     def ended(self, waiting: Waiting, outcome: Outcome) -> None:
-        """Record an outcome. If a write's outcome is unknown, ``note`` keeps tracking it."""
+        """Record an operation's outcome. A write whose outcome is unknown stays in
+        ``self.waiting``, so that the ``note`` method can still correct its sequence number."""
         op = waiting.op
         if outcome is not Outcome.INFO or op.kind not in WRITE_KINDS:
             del self.waiting[waiting]

@@ -20,7 +20,8 @@ Cut = list[tuple[str, str]]
 
 
 class Strike:
-    """The argument of a fault function. No other fault draws from its random ``stream``."""
+    """The context passed to a function that injects a fault. Each fault has its own random
+    ``stream``, so removing one fault from a plan does not change the choices of the others."""
 
     def __init__(self, cluster: Cluster, fault: Fault) -> None:
         self.cluster = cluster
@@ -29,7 +30,7 @@ class Strike:
         self.stream = random.Random(fault.pick)
         self.length_us = fault.length_ms * US_PER_MS
         self.in_vain = False
-        """Set if the fault had no target, in which case it is not counted."""
+        """Set if the fault found no target. The run's statistics then do not count the fault."""
 
     def later(self, undo: Callable[[], None]) -> None:
         """Schedule ``undo`` for the end of the fault."""

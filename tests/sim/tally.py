@@ -52,7 +52,7 @@ class Tally:
         return self.simulated_s / self.cpu_s if self.cpu_s else 0.0
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the totals for ``--json`` and campaign ledgers."""
+        """Return the totals for ``--json`` output and for the progress file of ``campaign``."""
         return {
             "runs": self.runs,
             "failed": sorted(result.plan.seed for result in self.failed),

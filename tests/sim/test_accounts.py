@@ -82,7 +82,7 @@ def test_a_change_happens_once(made):
 
 
 def test_a_change_is_applied_before_it_is_acknowledged(made):
-    """A change counts as lost if it was acknowledged before its entry was applied."""
+    """The checker reports a change as lost if it was acknowledged before its entry was applied."""
     request = _new_password(made)
     request.complete_us = request.invoke_us
 

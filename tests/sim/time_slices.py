@@ -37,7 +37,8 @@ class SlicedLoop:
         self._busy_until_us = 0
 
     def stopwatch(self) -> int:
-        """Return the elapsed milliseconds, after randomly advancing them by a whole slice."""
+        """Return the stopwatch's milliseconds. At random, first advance it enough to end the
+        current time slice."""
         if self._chance and self._stream.random() < self._chance:
             self._elapsed_ms += JUMP_MS
             most_us = LONG_US if self._stream.random() < LONG_CHANCE else SHORT_US
@@ -46,7 +47,8 @@ class SlicedLoop:
         return self._elapsed_ms
 
     def call_soon(self, call: Callable[[], None]) -> None:
-        """Run at ``_busy_until_us``. Calls keep their order, because that time never decreases."""
+        """Schedule ``call`` for the next loop iteration, at ``_busy_until_us``. That time never
+        decreases, so calls run in the order in which they were scheduled."""
         kernel = self._process.kernel
         kernel.schedule(max(0, self._busy_until_us - kernel.now_us), call, self._process)
 

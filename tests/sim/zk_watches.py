@@ -56,13 +56,14 @@ class ArmedWatches:
             self._tables[table].pop(event.path, None)
 
     def again(self, xid: int, zxid: int) -> Asked:
-        """Return the request that sets all watches again. They stay armed until they fire."""
+        """Return the setWatches request for a new connection. The watches stay in the tables."""
         armed = tuple((name, path) for name, table in self._tables.items() for path in table)
         return Asked(xid, "set_watches", since=zxid, armed=armed)
 
 
 def table_of(asked: Asked, code: int) -> str | None:
-    """Return the table of the watch that a request set, given its reply code, or None."""
+    """Return the name of the table for the watch that a request has set, or None if the request and
+    its reply ``code`` set no watch."""
     if asked.what == "add_watch":
         return None if code else STANDING[asked.mode]
     if asked.what == "exists" and code == NO_NODE:

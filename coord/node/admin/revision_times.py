@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coord.store.tables.journal_rows import Row
 
 SKEW_MS: Final = 2_000
-"""Offsets that differ by no more than this count as equal."""
+"""Two offsets (time of day minus log time) count as equal if they differ by at most this."""
 
 
 def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:

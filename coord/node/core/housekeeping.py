@@ -34,7 +34,8 @@ class Housekeeping:
         self._store = store
         self._log_writer = log_writer
         self._reaped: set[tuple[str, int, int]] = set()
-        """The deletions proposed in term ``_reaped_in``. They may be lost when the term changes."""
+        """The deletions proposed in term ``_reaped_in``, kept so that they are not proposed twice.
+        A change of term may lose proposals, so the set is valid only for that term."""
         self._reaped_in = 0
         self._lock_paths = LockPathSweeper()
         self._is_settling = False
@@ -56,7 +57,8 @@ class Housekeeping:
         self._unflushed_checks = self._unflushed_checks + 1 if is_waiting else 0
         is_idle = machine.applied_index == self._applied and not self._driver.applier.has_work()
         is_late = self._unflushed_checks >= UNFLUSHED_CHECKS_MAX
-        # On a full disk, deletes and dropped history free their pages only in a flush.
+        # Flush at once if the disk is nearly full, because deletes and dropped history free their
+        # pages only when they are flushed.
         if self._store.tree.has_pending and (is_idle or is_late or self._store.space.disk_is_short):
             machine.begin_flush()
             self._driver.applier.wake()

@@ -33,8 +33,8 @@ QUEUE_MESSAGES_MAX: Final = 8_192
 KEEPALIVE_S: Final = 1
 KEEPALIVE_PROBES: Final = 3
 UNACKNOWLEDGED_MS_MAX: Final = 3_000
-"""The kernel closes a connection whose data stays unacknowledged for this long, as it does after a
-power loss or in a partition."""
+"""The kernel closes a connection whose data stays unacknowledged for this long. This detects a peer
+that has lost power or is cut off by a partition."""
 REASON_CHARS_MAX: Final = 500
 
 assert QUEUE_BYTES_MAX >= PEER_FRAME_BYTES_MAX
@@ -71,7 +71,8 @@ class PeerLink(asyncio.Protocol):
     def __init__(self, owner: LinkOwner, dialled: NodeId = NO_NODE) -> None:
         self.dialled = dialled
         self.hello: Hello | None = None
-        """Invariant: set by the owner only, once it has accepted the peer's identity."""
+        """The peer's hello. Invariant: only the owner sets it, after accepting the peer's
+        identity."""
         self.told: Hello | None = None
         """The last hello that this server sent on this link."""
         self.standing = Standing.REFUSED
@@ -113,7 +114,8 @@ class PeerLink(asyncio.Protocol):
             self.abort(str(error))
 
     def _detect_tls(self, data: bytes) -> None:
-        """Check whether a protocol error came from a TLS record, which looks like a huge frame."""
+        """After a protocol error, set ``tls_error`` if only one end of the link uses TLS. The bytes
+        of a TLS record parse as a huge frame, which causes such an error."""
         if data.startswith(TLS_REQUIRED):
             self.tls_error = HandshakeError("plaintext", "the peer requires TLS: set tls.dir")
         elif data.startswith(HANDSHAKE_RECORD) and self._transport is not None:

@@ -60,7 +60,8 @@ def _next_waiter(tree: Tree, lock: str, released: int) -> bytes | None:
                 return None
             queue.append(record)
     if len(queue) != node.children:
-        # A child that was not found could be an earlier contender, or belong to another library.
+        # The lookups missed a child. It could be an earlier contender or a znode of another lock
+        # library, so the next waiter is not known.
         return None
     first = Node.of(queue[0])
     if not first.flags & WAITER or first.data_length > _BYTES_MAX:

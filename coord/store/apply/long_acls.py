@@ -81,7 +81,8 @@ def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[N
         if len(entries) < size:
             return b""
         try:
-            # ``pack_acl`` returns b"" if the only entry is world:anyone with all permissions.
+            # ``pack_acl`` abbreviates a lone world:anyone entry with all permissions to b"". As a
+            # piece of a longer ACL, that entry must be packed in full.
             packed = pack_acl(entries, bounds) or msgpack.packb(entries)
         except InvalidAclError:
             return b""

@@ -84,9 +84,10 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         payload = payloads[at]
         try:
             if payload[:_STAMP_BYTES] != stamp:
-                # Long transactions and account edits are decoded in steps elsewhere. Checking only
-                # when the timestamps change is cheaper. If such a command has the same timestamps
-                # as its predecessor, it is merely decoded twice.
+                # Long transactions and account edits are left to ``dispatch``, which decodes them
+                # in steps. To save time, the loop looks for them only when the timestamps change.
+                # One that it misses is decoded here and again by ``dispatch``, with the same
+                # result.
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
                 stamp = payload[:_STAMP_BYTES]
@@ -102,7 +103,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         ctx.index = tree.index = index = first + at
         tree.index_packed = revision = index.to_bytes(8, "big")
         tree.session, tree.who = session, who
-        # The exactly-once check. A write without an open session fails it on the generation.
+        # The exactly-once check. If the session is not open, the row is NOBODY, whose generation
+        # matches no write.
         row = batch_rows.get(session) or committed_rows.get(session) or NOBODY
         info, row_generation, last_seq, last_acked, results, ephemerals, _ = row
         if generation != row_generation or seq != last_seq + 1 or seq - last_acked > in_flight_max:
@@ -117,7 +119,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
                 body: tuple[Any, ...] = tree.set(fields[PATH], fields[DATA], fields[VERSION])
             else:
                 body = operations[kind](*fields[ARGUMENTS:])
-                # A create or delete may have changed the count since the row was read.
+                # A create or delete may have changed the session's number of ephemeral znodes.
                 ephemerals = (sessions.get(session) or NOBODY).ephemerals
             change = changes.pop()
             if len(change) > CHANGE_INLINE_BYTES_MAX:
@@ -148,7 +150,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
 
 def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
-    """Whether a command is not a single write, or is a create that must first count a subtree."""
+    """Whether the loop must leave a command to ``dispatch``: it is not a single write, or it
+    creates a quota's stats znode, for which the quota's subtree must first be counted."""
     if fields[KIND] == requests.CREATE:
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations

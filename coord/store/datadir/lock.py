@@ -80,5 +80,6 @@ def _holder(fd: int) -> str:
     except OSError:
         pid = os.pread(fd, 20, 0).decode("ascii", "replace").strip()
         return f"process {pid}" if pid else "another process"
-    # Holders of the shared lock do not record their process id, so the id in the file is stale.
+    # A shared lock was granted, so the other holders are readers too. Readers do not record their
+    # process ids, so any id in the file is stale.
     return "`coord verify` or `coord restore`"

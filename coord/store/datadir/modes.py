@@ -9,5 +9,5 @@ from typing import Final
 
 DATA_DIRECTORY: Final = 0o700
 SUBDIRECTORY: Final = 0o750
-"""Keeps other users out even of a world-readable volume. Whether the group has access is left to
-the mode of the data directory."""
+"""This mode keeps other users out even if the data directory is a world-readable volume. The group
+has access only if the data directory's own mode allows it."""

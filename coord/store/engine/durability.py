@@ -98,7 +98,8 @@ def _is_only_descriptor(fd: int) -> bool:
     if lease is None:
         return False
     try:
-        # A broken lease is signalled, and the default signal would end the process.
+        # If another process opens the file during the lease, the kernel sends SIGIO, which would
+        # end this process. Ask for SIGURG instead, which is ignored by default.
         fcntl.fcntl(fd, getattr(fcntl, "F_SETSIG"), signal.SIGURG)  # noqa: B009 (Linux only)
         fcntl.fcntl(fd, lease, fcntl.F_WRLCK)
         fcntl.fcntl(fd, lease, fcntl.F_UNLCK)

@@ -96,8 +96,8 @@ class ThreadLogWriter(MeasuredLogWriter):
                     self._post(_Completion(dones, error))
 
     def _gather(self) -> tuple[list[LogWrite], list[OnDone], bool]:
-        """Take all queued writes, their callbacks, and whether ``close`` was called. Blocks on an
-        empty queue unless the log has compacted records to delete."""
+        """Return all queued writes, their callbacks, and whether ``close`` was called. If the queue
+        is empty, wait for a write, unless the log still has compacted records to delete."""
         writes: list[LogWrite] = []
         dones: list[OnDone] = []
         queue = self._queue

@@ -109,8 +109,8 @@ class Committer(Protocol):
 
 
 class RedoWriter(RedoView):
-    """The write transaction. Most never read, so the layers are copied and an LMDB transaction is
-    begun only at the first read."""
+    """The write transaction. Most write transactions never read, so copying the layers and
+    beginning an LMDB transaction are both deferred until the first read."""
 
     __slots__ = ("_env", "_release", "changes")
 

@@ -12,7 +12,7 @@ from coord.store.tables.znode_record import Node, packed_acl_of
 
 
 class Earlier(NamedTuple):
-    """One change, without values."""
+    """A past change of one znode, without the znode's old or new data."""
 
     row: Row
     path: str

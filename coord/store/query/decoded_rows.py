@@ -111,7 +111,8 @@ class BudgetedHistory:
 
     def _decoded(self, row: Row) -> DecodedRow:
         if not row.spilled:
-            # A row that holds its changes inline has at most eight, so it is not charged.
+            # A row that holds its changes inline has at most eight of them, so decoding it does not
+            # count against the budget.
             small = DecodedRow(self.journal.each_change(row))
             small.advance(sys.maxsize)
             return small
@@ -120,8 +121,9 @@ class BudgetedHistory:
             if self._left <= 0:
                 raise BudgetSpentError
             decoded = decoded or DecodedRow(changes_on_demand(self._reader.journal, row))
-            # Uncache the row while it is decoded. An error ends its iterator, so the row would look
-            # complete to the next request.
+            # Remove the row from the cache while decoding it. An error would exhaust the row's
+            # iterator, and the next request would mistake the partly decoded row for a complete
+            # one.
             self._kept.pop(row.revision, None)
             self._left -= decoded.advance(self._left)
         self._keep(row.revision, decoded)

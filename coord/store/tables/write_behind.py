@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from coord.store.tables.state import State
 
 FLUSH_CHANGES: Final = 98_304
-"""A flush is due after this many entries or changes, because a restart has to replay them."""
+"""A flush is due after this many entries or changes, which bounds the replay after a restart."""
 HIDDEN_MAX: Final = 4_096
 """A flush is due when a table of ``_SCANNED`` has this many unflushed deletes, because scans may
 have to skip the deleted records, which the engine still holds."""
@@ -51,12 +51,14 @@ _SCANNED: Final = ("nodes", "reap")
 PAGE_BYTES: Final = 4 * KIB
 EARLY_FLUSH_BYTES: Final = 2 * MIB
 """A flush is due when the buffered bytes reach this size plus a page per change, which happens with
-large values. Those share no pages, so buffering more would only lengthen the engine's commit."""
+large values. Large values share no pages, so buffering more of them would save no writes and only
+lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A flush that writes at least this much runs on a thread, if the engine supports that."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
-"""A flush of mostly large values runs on a thread from this size. It hardly needs the interpreter's
-lock, because it spends its time in the kernel, which can take 15 ms per MiB to find new pages."""
+"""A flush of mostly large values runs on a thread if it writes at least this much. Such a flush
+spends its time in the kernel, which can take 15 ms per MiB to find new pages, so the thread rarely
+competes with the event loop for the GIL."""
 WAITING_CHANGES_MAX: Final = 1_536
 """A large flush first waits for earlier flushes to reach the disk, but only until this many new
 changes are buffered. The flush must end before the buffer is full, or apply would stop."""
@@ -136,7 +138,7 @@ class BehindTable:
         changed."""
 
     def is_flushed(self, key: bytes) -> bool:
-        """Whether only the engine holds the record."""
+        """Whether ``key`` has no change in memory, so that the engine is up to date for it."""
         return not (
             key in self.fresh or key in self.committed.records or key in self.flushing.records
         )
@@ -185,13 +187,14 @@ class BehindTable:
             records[key] = record
             if added + removed >= STEP_BYTES:
                 break
-        # This is the sum of ``mix64``, with one wide multiplication instead of one per record.
+        # This equals the sum of ``mix64`` over the new checksums minus that over the old ones.
+        # Factoring out FACTOR saves a big-integer multiplication per record.
         part.digest, part.added, part.removed = squares + FACTOR * sums, added, removed
         return part, done
 
     def merge_ahead(self, parts: list[Part], below: Scan) -> Steps[None]:
-        """Prepare ``committed`` as it will be after the commit. A flush that begins meanwhile
-        discards the result."""
+        """Build in ``merged``, in steps, the ``committed`` layer with ``parts`` added. If a flush
+        begins before the commit, it discards ``merged``."""
         yield
         merged = self.merged = self.committed.copy()
         for part in parts:
@@ -228,7 +231,8 @@ class WriteBehind:
         self.damage = engine.damage
         self.commit_checksum: int | None = None
         self.buffer_bytes = WRITE_BUFFER_BYTES
-        """Bounds the memory of unflushed changes, except that a commit is never divided."""
+        """The limit on the memory of unflushed changes. A commit is never split, so it can
+        overshoot."""
         self.head: State | None = None
         """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
@@ -293,7 +297,8 @@ class WriteBehind:
         return PinnedView(self, self._engine.read(), layers)
 
     def refresh(self, txn: Any) -> LiveView:
-        """Move a pinned view to the latest commit. Other views are live."""
+        """Return a view of the latest commit. A pinned view is closed and replaced by a new one. A
+        live view is always current, so it is returned unchanged."""
         view: LiveView = txn
         if isinstance(view, PinnedView):
             view.close()
@@ -340,8 +345,8 @@ class WriteBehind:
         return self._steps is not None
 
     def is_flush_due(self) -> bool:
-        """Whether commits must wait for a flush. Normally it only has to begin, but after a failed
-        flush one has to succeed."""
+        """Whether the next commit must wait for a flush to begin or, if the last flush failed, for
+        a flush to succeed."""
         return self._is_due or self._has_failed
 
     def has_flush_work(self) -> bool:
@@ -502,7 +507,8 @@ class WriteBehind:
         return record
 
     def complete(self, table: BehindTable) -> None:
-        """Add the table's ``late`` record, if there is a new one."""
+        """Call the table's ``late`` callback, and add the record that it returns to
+        ``committed``."""
         found = None if table.late is None else table.late()
         if found is not None:
             self.amend(cast("Table", table), found[0], found[1])

@@ -111,7 +111,8 @@ def _less_drift(timeout_ms: int) -> int:
 
 
 def _check_not_early(history: History, replay: Replay) -> Iterator[str]:
-    """A session must outlast its client's holds, and its last confirmed contact by one timeout."""
+    """A session must not expire while its client may still rely on a hold, or within one timeout of
+    the client's last confirmed contact."""
     for entry, answer in _expiries(history, replay):
         life = history.sessions.get(answer.session)
         if life is None or not history.clocks_within_bounds:

@@ -21,9 +21,10 @@ class _Rate(NamedTuple):
 
 
 PER_USER: Final = _Rate(10, 5_000)
-"""Guesses for one user name from one source."""
+"""The limit on guesses for one user name from one source address."""
 PER_SOURCE: Final = _Rate(50, 1_000)
-"""Guesses from one source, shared by all user names that have not yet logged in from it."""
+"""The limit on guesses from one source address, shared by all user names that have not yet logged
+in from that address."""
 
 
 def source_of(address: str) -> str:
@@ -82,7 +83,8 @@ class Throttle:
                 self._full_ms[key] -= rate.interval_ms
 
     def succeeded(self, source: str, name: str) -> None:
-        """Exempt this user from the failures of others behind the same address."""
+        """Record a successful login. This user's later logins from ``source`` are exempt from
+        PER_SOURCE, so that others' wrong guesses from the same address cannot block them."""
         self._known[source, name] = None
         if len(self._known) > ENTRIES_MAX:
             del self._known[next(iter(self._known))]

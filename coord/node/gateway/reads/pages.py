@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 PINNED_LIFETIME_MS: Final = 60_000
-"""A paged listing that keeps asking for pages ends after this long."""
+"""A paged listing expires after this long, even if its client is still fetching pages."""
 
 
 class _Pin(NamedTuple):
@@ -30,7 +30,7 @@ class Pages:
         self._pinned: dict[tuple[int, str, int], _Pin] = {}
 
     def first(self, session: int, path: str, reader: TreeReader) -> None:
-        """Pin the current tree for the pages after the first."""
+        """Pin the tree from which a listing's first page was read, for use by its later pages."""
         self.expire()
         self.done(session, path, reader.revision)
         if len(self._pinned) >= PINNED_LISTINGS_MAX:

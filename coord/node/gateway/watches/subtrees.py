@@ -33,7 +33,8 @@ LIST_BYTES_MAX: Final = 1 * MIB
 ENTRIES_AT_ONCE: Final = 400
 SHARED_ACL_ENTRIES_MAX: Final = 4
 PINNED_MAX: Final = 4
-"""The most listings in progress. At the limit, a new request first advances the oldest one."""
+"""The limit on listings in progress. A request that needs one more first helps to finish the oldest
+listing."""
 KEPT_MAX: Final = 8
 _SYSTEM: Final = "/zookeeper"
 
@@ -63,8 +64,8 @@ class Subtree:
         self._steps = self._build()
 
     def step(self) -> None:
-        """Take one step. The first must follow the constructor at once, as the tree is not pinned
-        yet."""
+        """Take one step of the listing. Call this right after the constructor, before any entry is
+        applied, because the first step reads the live tree and only then pins it."""
         self.is_idle = False
         if not advance(self._steps):
             self._finish()
@@ -155,19 +156,21 @@ class Subtree:
 
 
 class Subtrees:
-    """The listings in progress, and the long ones that were finished recently."""
+    """Holds the listings in progress and recently finished multi-step ones, for requests to
+    share."""
 
     def __init__(self) -> None:
         self._reader: TreeReader | None = None
         self._shared: dict[ListWatch, Subtree] = {}
         self._unfinished: list[Subtree] = []
         self._live: WeakSet[Subtree] = WeakSet()
-        """Every listing that outlasts a step and that a request or this object still refers to."""
+        """The listings that took more than one step and are still in use. ``update`` reports
+        applied changes to them."""
 
     def build(
         self, reader: TreeReader, request: ListWatch, conn: Connection, since: int
     ) -> Steps[Subtree]:
-        """Return a listing that reflects revision ``since``.
+        """Return a listing that includes all changes up to revision ``since``.
 
         Raises NoNodeError, NoAuthError or TooLargeError.
         """

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 WINDOW_BYTES: Final = 256 * KIB
 OPERATION_BYTES: Final = 512
 SMALL_BYTES_MAX: Final = 8 * KIB
-"""The most that a small write may cost, counting its operations. A lock's transaction fits."""
+"""The highest cost (bytes plus OPERATION_BYTES per operation) of a write that may be exempt from
+the window. It is large enough for the transactions of the lock recipe."""
 EXEMPT_IN_FLIGHT_MAX: Final = 8
 LOST_BYTES_MAX: Final = 16 * KIB
 LOST_IN_FLIGHT_MAX: Final = 16
@@ -41,7 +42,8 @@ LOST_IN_FLIGHT_MAX: Final = 16
 wait for the window. They are larger, so that a session close queued behind the connection's writes
 is still proposed and releases its locks."""
 READ_IN_QUEUE_MAX: Final = 16
-"""The most queued connections whose sockets are still read. Reading all takes unbounded memory."""
+"""The server keeps reading a connection's socket only if fewer than this many connections were
+ahead of it in the queue. Reading from all queued connections would take unbounded memory."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
 
 
@@ -66,7 +68,8 @@ class Window:
         self.has_space = self._spaces.accepts_writes()
 
     def refusal(self, conn: Connection, command: Command) -> CoordError | None:
-        """Check the hard limits and the disk. A refused write does not use its seq."""
+        """Return the error for a write that exceeds a hard limit or lacks disk space, or None. A
+        refused write does not consume its sequence number."""
         if not conn.is_zookeeper and (overload := self._overload()):
             return OverloadedError(f"this server has {overload} in flight; retry later")
         if command.seq - conn.acked > WRITES_IN_FLIGHT_MAX:
@@ -94,8 +97,8 @@ class Window:
     def _overload(self) -> str:
         if self.writes_in_flight >= NODE_WRITES_IN_FLIGHT_MAX:
             return "20,000 writes"
-        # Only the writes that are exempt from the window count towards this limit, because a single
-        # other write can be large enough to reach it.
+        # Only the writes that are exempt from the window count towards this limit. A write in the
+        # window can be so large that it would reach the limit by itself.
         if self.bytes_in_flight - self._used >= NODE_BYTES_IN_FLIGHT_MAX:
             return "16 MiB of writes"
         return ""
@@ -114,8 +117,9 @@ class Window:
             is_small = cost <= LOST_BYTES_MAX and len(in_flight) < LOST_IN_FLIGHT_MAX
         else:
             is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
-        # A write is not exempt if the previous one is split into several log entries, because it
-        # could overtake them. That large write fills the window, so this one waits.
+        # If the connection's previous write is split into several log entries, an exempt write
+        # could overtake those entries. This write is therefore not exempt, and it waits because the
+        # large write fills the window.
         follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
         if is_small and not is_its_turn and not follows_parts:
             return 0
