@@ -73,7 +73,8 @@ class PeerRouter:
             self._driver.step(raft_messages)
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """Record the peer's hello. If it leads, resend the commands that it may have missed."""
+        """Record the peer's hello. If the peer is the leader, resend the forwarded commands that it
+        may have missed."""
         self.linked.add(peer)
         self._membership_manager.introduced(peer, hello)
         self._features.introduced(peer, hello)
@@ -82,7 +83,8 @@ class PeerRouter:
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Report the loss to Raft, which starts a fast failover if the peer was the leader."""
-        # Count skipped ticks first, so that the delay before a campaign starts now.
+        # Give Raft the ticks that passed while the timer slept. If they came later, they would
+        # shorten the delay before this server campaigns.
         self._ticker.check()
         self._ticker.rouse()
         self.linked.discard(peer)

@@ -71,8 +71,8 @@ class NodeSettings:
         """The time between a session's deadline and the proposal to expire it (see ``GRACE_MS``).
 
         It is at least three times the longest election timeout. A server closes its ZooKeeper
-        connections after half this time without a heartbeat acknowledgement, so that limit too
-        exceeds the election timeout.
+        connections if the leader has not acknowledged its session heartbeats for half this time.
+        The factor of three keeps that half longer than an election timeout.
         """
         return max(GRACE_MS, 3 * self.raft.election_ticks_max * TICK_MS)
 

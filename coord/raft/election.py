@@ -122,8 +122,8 @@ def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
         if raft.is_sticky:
             return
         if _goes_first(raft, message):
-            # Ask again, because the sender may have ignored this server's request while it still
-            # had a leader.
+            # Repeat this server's own pre-vote request. The sender may have ignored the first one,
+            # because it still had a leader then.
             _ask(raft, message.frm)
             return
         _make_way(raft)
@@ -136,8 +136,9 @@ def _goes_first(raft: Raft, message: PreVoteRequest) -> bool:
     """Whether this server continues its own pre-vote instead of granting the sender's.
 
     Two simultaneous pre-votes could both succeed and then split the vote. If the logs are equal,
-    the server with the higher id therefore continues. It yields if its term is behind the sender's,
-    because the sender refuses a pre-vote for a term that it has already reached.
+    only the server with the higher id therefore continues. However, this server gives way if its
+    term is behind the sender's. Its own pre-vote then proposes a term that the sender has already
+    reached, so the sender would refuse it.
     """
     return (
         raft.role is Role.PRE_CANDIDATE
@@ -190,7 +191,8 @@ def on_vote_request(raft: Raft, message: VoteRequest) -> None:
             raft.become_follower(raft.term, NO_NODE)
         raft.vote = message.frm
         raft.reset_timer()
-    # A refusal waits too, because it may result from a vote that is not durable yet.
+    # A refusal is also held back until the hard state is durable, because its reason may be a vote
+    # for another candidate that is not on disk yet.
     raft.messages_after.append(
         VoteResponse(message.frm, raft.id, raft.incarnation, raft.term, granted)
     )
@@ -230,8 +232,8 @@ def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
 def _was_silent(raft: Raft) -> bool:
     """Whether the leader has been silent for at least the shortest election timeout.
 
-    If so, a partition may have delayed its next messages, and a TimeoutNow among them may belong to
-    a transfer that the leader has since abandoned.
+    If so, the leader's next messages may have been delayed by a partition, and a TimeoutNow among
+    them may belong to a leadership transfer that the leader has since abandoned.
     """
     return raft.now - raft.leader_heard >= raft.config.election_ticks_min
 
@@ -241,7 +243,8 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
 
     EOF or a reset usually means that the leader's process died, so the follower need not wait for
     its election timeout. The remaining voters campaign one tick apart, in order of id, to avoid a
-    split vote. This happens once per leader and term, and a message from the leader cancels it.
+    split vote. A follower schedules at most one early campaign per leader and term, and cancels it
+    if a message from the leader arrives.
     """
     mark = (peer, raft.term)
     if peer != raft.leader or raft.role is not Role.FOLLOWER or raft.failover_used == mark:

@@ -62,15 +62,18 @@ class Progress:
         """First index of the next AppendEntries."""
         self.state = ProgressState.PROBE
         self.paused = False
-        """PROBE only: send no entries until an answer or a heartbeat response arrives."""
+        """In PROBE, whether the leader sends no more entries until the follower answers an
+        AppendEntries or a heartbeat."""
         self.inflight: deque[tuple[Index, int]] = deque()
         """REPLICATE only: (last index, bytes) of each AppendEntries not yet acknowledged."""
         self.inflight_bytes = 0
         self.commit_sent = Index(0)
-        """The commit index that the follower can reach from the messages sent so far, either
-        because they carry it or because they report that the leader has those entries on disk."""
+        """The highest commit index that the follower can learn from the messages sent so far. A
+        message either carries the index, or reports what the leader has on disk so that the
+        follower can count the majority itself."""
         self.last_heard = now
-        """The tick of the follower's last message. A new Progress starts out as active."""
+        """The tick of the follower's last message. It starts at the current tick, so that a
+        follower counts as active at first."""
         self.read_round = 0
         """The newest heartbeat round answered in this term. Reset when the link closes."""
         self.snapshot: SnapshotMeta | None = None
@@ -84,7 +87,8 @@ class Progress:
         self.snapshot_refused = False
         """Whether the follower has reported that it cannot use the file."""
         self.snapshot_silence = 0
-        """Ticks since the last message was sent, or since the refusal."""
+        """Ticks since the leader last sent an InstallSnapshot, or since the follower refused the
+        file."""
 
     def become_probe(self) -> None:
         """Search for the follower's position again, starting after ``match``."""
@@ -127,7 +131,8 @@ class Progress:
         self.inflight_bytes += size
 
     def acknowledged(self, match: Index) -> bool:
-        """Release the in-flight messages up to ``match``. Returns whether ``match`` advanced."""
+        """Record that the follower's log matches up to ``match``, and remove the messages that this
+        acknowledges from ``inflight``. Returns whether ``self.match`` advanced."""
         inflight = self.inflight
         while inflight and inflight[0][0] <= match:
             self.inflight_bytes -= inflight.popleft()[1]

@@ -48,7 +48,8 @@ def verdict(voters: Collection[T], votes: Mapping[T, bool]) -> Verdict:
 def joint_verdict(
     incoming: Collection[T], outgoing: Collection[T], votes: Mapping[T, bool]
 ) -> Verdict:
-    """The outcome when the incoming and any outgoing voters must both agree (Raft §6)."""
+    """The outcome of an election that needs a majority of ``incoming`` and, during joint consensus,
+    also a majority of ``outgoing`` (Raft §6)."""
     first = verdict(incoming, votes)
     if not outgoing:
         return first

@@ -58,7 +58,8 @@ def _raise_term(raft: Raft, message: Message) -> bool:
     if isinstance(message, PreVoteRequest):
         return True
     if isinstance(message, PreVoteResponse) and message.granted:
-        return True  # This is the proposed term, which the sender has not entered.
+        # A granted pre-vote carries the proposed term, which its sender has not entered.
+        return True
     if election.ignores_candidate(raft, message):
         return False
     leader = message.frm if isinstance(message, _FROM_LEADER) else NO_NODE
@@ -122,7 +123,8 @@ def tick(raft: Raft) -> None:
 
 
 def ticks_to_deadline(raft: Raft) -> int:
-    """The number of ticks until a timer may expire. For simplicity, it is 1 in uncommon states."""
+    """The number of ticks until a timer may next expire. In uncommon states, such as an election or
+    a snapshot transfer, this returns 1 instead of computing the exact number."""
     config = raft.config
     if not raft.is_leader:
         if raft.leader == NO_NODE or raft.failover_ticks or raft.reads.forwarded:

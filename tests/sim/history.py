@@ -86,10 +86,10 @@ class Op:
     who: tuple[tuple[str, str], ...] = ()
     """The identities that the client had proven, as (scheme, id)."""
     logins: tuple[Login, ...] = ()
-    """The last login on each connection that carried the operation, if the client logs in."""
+    """For each connection on which the operation was sent, the client's last login on that
+    connection. Empty if the client does not log in."""
     sent_again: bool = False
-    """Whether the request was resent, so that later requests of its session may have overtaken it.
-    """
+    """Whether the request was resent. If so, its session's later requests may have overtaken it."""
 
     @property
     def is_write(self) -> bool:
@@ -210,7 +210,8 @@ class Ended(NamedTuple):
 
 
 class Fired(NamedTuple):
-    """A ZooKeeper watch event. ``revision`` is −1 if it fired as the watch was restored."""
+    """A ZooKeeper watch event. ``revision`` is −1 if setWatches fired the event, for a change that
+    the client missed while it was disconnected."""
 
     kind: int
     path: str
@@ -267,7 +268,7 @@ class Holding:
 
 @dataclass(slots=True)
 class Sighting:
-    """The holder of a lock or leadership, as a client read it."""
+    """A client's observation of who holds a lock or leadership."""
 
     client: str
     path: str

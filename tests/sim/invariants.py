@@ -78,7 +78,8 @@ class Invariants:
     # --- Raft events ----------------------------------------------------------------------------
 
     def started(self, member: Member, node: Node) -> None:
-        """Check a node that was just built from its disk, and wrap its RaftNode."""
+        """Check a node that has just started from its disk, and wrap its RaftNode in a
+        ``WatchedNode``."""
         key, raft = member.key, node.raft
         self.checker.started(key, raft)
         self.rules.started(key, raft)
@@ -104,7 +105,8 @@ class Invariants:
     # --- apply ----------------------------------------------------------------------------------
 
     def applying(self, member: Member, slices: list[LogSlice], now_us: int) -> None:
-        """Check entries that are about to be applied against the committed log, or extend it."""
+        """Check entries that are about to be applied against the recorded committed log, and append
+        those that it does not have yet."""
         log = self._history.log
         for batch in slices:
             for at, payload in enumerate(batch.payloads, batch.first):
@@ -136,7 +138,8 @@ class Invariants:
         self._configured = known
 
     def ended(self) -> None:
-        """At the end of the run, count the situations that the servers' final state shows."""
+        """At the end of the run, add to ``reached`` what the servers' final state shows, such as a
+        raised feature level."""
         for member in self._members.values():
             if member.node is not None and member.store is not None:
                 level = member.store.machine.feature_level

@@ -56,7 +56,8 @@ class Nemesis:
         for fault in [it for it in self.waiting if IN_PHASE[it.phase](self._cluster)]:
             self.waiting.remove(fault)
             self.in_phase[fault.phase] += 1
-            # Use a new event, because a server killed during its own event would keep running.
+            # Inject the fault in a separate simulator event. This call is part of a server's event,
+            # whose remaining code would still run if the fault killed the server now.
             self._kernel.schedule(0, partial(self._strike, fault))
 
     def _due(self, fault: Fault) -> None:

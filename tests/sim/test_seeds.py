@@ -100,7 +100,7 @@ def test_the_seeds_reach_every_rare_path() -> None:
 
 def test_the_compiled_simulator_can_lower_thresholds_and_count() -> None:
     """The modules that ``rare_paths`` patches stay uncompiled in the simulator's build, because
-    compilation binds their constants and calls."""
+    compiled code would ignore a patched constant or function."""
     tools = tomllib.loads((keeping.ROOT / "pyproject.toml").read_text())["tool"]["coord"]
     compiled = {f"{package}.{it}" for package, names in tools["compiled"].items() for it in names}
     targets = [*(target for _, target, _ in rare_paths.THRESHOLDS), *rare_paths.PROBES.values()]

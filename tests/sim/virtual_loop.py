@@ -108,7 +108,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         self.error = self.error or context.get("exception") or AssertionError(context["message"])
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Do nothing. asyncio calls this when a timer is cancelled, and ``_run_one`` skips it."""
+        """Do nothing when asyncio reports a cancelled timer. ``_run_one`` skips such timers."""
 
     # --- turns ----------------------------------------------------------------------------------
 

@@ -49,13 +49,13 @@ class FeatureLevels:
         *,
         holds: bool = False,
     ) -> None:
-        """``on_level`` is called with the cluster's level at every upkeep."""
+        """Each periodic call of ``upkeep`` passes the cluster's level to ``on_level``."""
         self._driver = driver
         self._store = store
         self._is_linked = is_linked
         self._on_level = on_level
         self._announced: dict[tuple[NodeId, int], _Support] = {}
-        """By server id and incarnation."""
+        """What each peer announced in its hello, by server id and incarnation."""
         self._own_id = own_id
         self._own = _Support(own_level, holds)
         self._proposed = 0
@@ -83,7 +83,7 @@ class FeatureLevels:
             held_by = [int(node) for node, it in members.items() if it.holds]
             if level <= max(current, self._proposed):
                 return
-            # A new cluster is at level 0, and has no earlier release to return to.
+            # A new cluster (level 0) ignores holds, as it has no earlier release to roll back to.
             if not held_by or not current:
                 self._propose(level, "every member supports it")
             elif level != self._logged_hold:
@@ -114,7 +114,7 @@ class FeatureLevels:
             raise MembershipError(f"cannot finalize the upgrade: upgrade server {node} first")
 
     def finalize(self, done: Callable[[list[Any] | CoordError], None]) -> None:
-        """On the leader, raise the level despite a hold, and then pass the new level to ``done``.
+        """On the leader, raise the level despite ``upgrade.hold``, and then pass it to ``done``.
 
         Raises MembershipError or NotLeaderError.
         """
@@ -122,7 +122,8 @@ class FeatureLevels:
         if step is None:
             done([self._store.machine.feature_level])
             return
-        # A member that is down may have been downgraded since its last hello.
+        # An unreachable member blocks the upgrade too, because it may have been downgraded since
+        # its last hello.
         actions = [f"upgrade server {node}" for node in step["outdated"]]
         actions += [f"start or remove server {node}" for node in step["unreachable"]]
         if actions:
@@ -151,6 +152,7 @@ class FeatureLevels:
         for member in (*membership.members, *membership.outgoing):
             if member.id != self._own_id:
                 support = self._announced.get((member.id, member.incarnation), unknown)
-                # During a replacement, a server id is listed with two incarnations.
+                # During a replacement, a server id is listed with two incarnations. The one with
+                # the lower level counts.
                 found[member.id] = min(support, found.get(member.id, support))
         return dict(sorted(found.items()))

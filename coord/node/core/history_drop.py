@@ -57,7 +57,7 @@ class HistoryDropper:
     ) -> None:
         """Drop the history up to revision ``through``.
 
-        ``done`` receives the newest revision without history, or an error after a timeout. Raises
+        ``done`` receives the newest compacted revision, or an error after a timeout. Raises
         BadArgumentsError or UnimplementedError.
         """
         machine = self._store.machine
@@ -102,7 +102,8 @@ class HistoryDropper:
 
     def make_room(self) -> None:
         """Drop the older half of the history if the cluster refuses writes for lack of disk space,
-        and would accept them without its history. Called periodically, so it repeats if need be."""
+        and would accept them with no history. If half is not enough, the next periodic call drops
+        half of the rest."""
         machine = self._store.machine
         if self._drops or machine.feature_level < HISTORY_DROP_LEVEL:
             return

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 HISTORY_KEPT_BYTES: Final = 1 * MIB
-"""History up to this size is not worth dropping, since each drop adds history of its own."""
+"""This much history does not count as droppable, because the commands that drop history are
+themselves recorded in it."""
 
 
 class SpaceTracker:
@@ -43,7 +44,8 @@ class SpaceTracker:
         self._told: dict[NodeId, bool] = {}
         self._fit_without_history: dict[NodeId, bool] = {}
         self.cluster_has_space = self.has_space
-        """The leader's last result of ``is_enough``. Until the first, this server's own state."""
+        """The latest result of ``is_enough`` that a leader has reported. Before any report, whether
+        this server had space at startup."""
         self.has_leader_reported = False
         """Whether ``cluster_has_space`` has come from a leader."""
 
@@ -60,9 +62,9 @@ class SpaceTracker:
     def accepts_writes(self) -> bool:
         """Whether this server proposes its clients' writes. Called on every tick.
 
-        It does so with a full disk too, if a majority has space. Refusing would save nothing,
-        because it has to store the same writes when they arrive through another server. If its
-        disk then fails, it exits or disconnects its clients, and they resume elsewhere.
+        A server with a full disk still proposes writes if a majority has space. Refusing would save
+        nothing, because the server must also store the writes that other servers propose. If its
+        disk then fails, the server exits or disconnects its clients, which resume elsewhere.
         """
         if self._store.writes_allowed():
             return True
@@ -72,9 +74,9 @@ class SpaceTracker:
 
     @property
     def fits_without_history(self) -> bool:
-        """Whether this server would accept writes after its history was dropped. False if replacing
-        its snapshot with a smaller one will already free enough space, so that no more history is
-        dropped."""
+        """Whether this server would accept writes if its history were dropped. Also False if writes
+        are refused but a new, smaller snapshot would free enough space by itself, because dropping
+        history is then unnecessary."""
         space = self._store.space
         if space.reason and space.would_allow_writes_without(0):
             return False
@@ -115,15 +117,16 @@ class SpaceTracker:
         return self._is_majority(lambda voter: has_space.get(voter, if_silent))
 
     def is_history_in_the_way(self) -> bool:
-        """Whether this node leads a cluster that refuses writes, and would accept them without its
-        history. No single server can tell, because other files may have filled the other disks."""
+        """Whether this server leads a cluster that refuses writes, and would accept them if the
+        history were dropped. This takes reports from a majority, because another server's disk may
+        be full of unrelated files."""
         if self._raft.leader != self._own_id or self._is_enough(if_silent=True):
             return False
         fit = {**self._fit_without_history, self._own_id: self.fits_without_history}
         return self._is_majority(lambda voter: fit.get(voter, False))
 
     def _is_majority(self, counts: Callable[[NodeId], bool]) -> bool:
-        """Whether the reachable voters that ``counts`` accepts are a majority of all voters."""
+        """Whether a majority of all voters is reachable and satisfies the predicate ``counts``."""
         _, majority, _ = tolerance(self._raft.membership)
         voters = [voter.id for voter in self._raft.membership.voters]
         up = [voter for voter in voters if voter == self._own_id or self._is_linked(voter)]

@@ -89,7 +89,7 @@ class Results:
         """Reauthorize the connections whose accounts have changed, and then deliver the events.
         Returns the revoked connections, which ``on_applied`` closes after queuing their replies."""
         affected = self._logins.take_affected()
-        # The batch's events and results would overtake older frames that are still in an outbox.
+        # Flush the outboxes first, or this batch's events and results would overtake older frames.
         self._replies.flush(batch.first - 1)
         if len(affected) > REVIEWED_AT_ONCE:
             self._delivery.publish(batch, self._end_revoked(affected))

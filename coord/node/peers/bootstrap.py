@@ -76,7 +76,8 @@ _OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an exi
 
 
 def digest_of(initial: Sequence[InitialMember]) -> bytes:
-    """A hash of the configured initial members. All of them must have the same to bootstrap."""
+    """A hash of the configured initial members. A bootstrap requires that every initial member
+    computes the same hash."""
     plain = [(m.id, m.peer, m.client, m.http) for m in sorted(initial, key=lambda m: m.id)]
     return hashlib.blake2b(msgpack.packb(plain), digest_size=CLUSTER_ID_BYTES).digest()
 
@@ -96,10 +97,10 @@ def decide(
 ) -> Decision:
     """Decide what an empty server does, given the hellos of its connected peers.
 
-    If a configured initial member belongs to a cluster, this server enters that cluster at once.
-    Any other server of a cluster may be a leftover from a cluster that has lost its majority. This
-    server joins that cluster only after discovery, and only if the cluster can admit it, but never
-    bootstraps once it has seen such a server.
+    If a configured initial member belongs to a cluster, this server enters that cluster at once. A
+    peer that belongs to a cluster but is not an initial member may be a survivor of a cluster that
+    has lost its majority. This server joins such a peer's cluster only after the discovery period,
+    and only if the cluster can admit it. After seeing such a peer, it never bootstraps.
 
     ``discovering`` means that some peers may not have had time to connect. ``veto`` is a reason why
     this server must not bootstrap.
@@ -121,8 +122,9 @@ def decide(
 
 
 def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
-    """Whether the sender's cluster lists this id and a majority of its voters are connected. That
-    cluster can then admit this server, even if every other initial member has been removed."""
+    """Whether the sender's membership lists this server's id, and a majority of that membership's
+    voters are among the connected peers. The sender's cluster can then admit this server, even if
+    every other initial member has been removed."""
     voters = Membership(hello.membership.voters)
     connected = sum(
         peer.cluster_id == hello.cluster_id and peer.is_listed_in(voters) for peer in seen.values()
@@ -133,8 +135,9 @@ def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
 def _invites(hello: Hello, own: Hello) -> bool:
     """Whether the sender is a restored server that invites this one to join.
 
-    Only a restored server dials a non-member. A server that still lists this id may be a survivor
-    of a cluster that has lost its majority, which could never admit this server.
+    Only a restored server dials a non-member. A sender whose membership still lists this server's
+    id may instead be a survivor of a cluster that has lost its majority, which could never admit
+    this server.
     """
     return not hello.empty and hello.membership.find(own.node_id) is None
 
@@ -172,7 +175,7 @@ def _new_cluster(
     initial_members: Mapping[NodeId, Hello], initial: Sequence[InitialMember]
 ) -> NewCluster:
     # Older releases ignore publish_client, and all initial members must compute the same
-    # membership, so the setting counts only if all of them support it.
+    # membership. The setting therefore takes effect only if every initial member supports it.
     has_older = any(
         initial_members[member.id].feature_level < PUBLISHING_LEVEL for member in initial
     )
@@ -195,10 +198,11 @@ def _new_cluster(
 def _follow(own: Hello, seen: Mapping[NodeId, Hello]) -> Decision:
     """Decide how to enter the cluster to which the peers in ``seen`` belong.
 
-    A membership that hashes to the cluster id is the cluster's first. If it lists this incarnation,
-    the others bootstrapped with this data directory, and this server completes the same bootstrap.
-    Otherwise it joins as a new member. A wiped server has forgotten its votes and acknowledgements,
-    so it must not resume as the voter that it was.
+    If a peer's membership hashes to the cluster id, it is the cluster's first membership. If it
+    also lists this server's incarnation, the others counted this data directory in their bootstrap,
+    and this server completes the same bootstrap. Otherwise this server joins as a new member,
+    because a wiped server has forgotten its votes and acknowledgements and must not resume as the
+    voter that it was.
     """
     ids = {hello.cluster_id for hello in seen.values()}
     if len(ids) > 1:
@@ -263,7 +267,8 @@ class Bootstrapper:
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         heard = self._hellos[peer] = Hello(**hello)
         if heard.cluster_id and self._veto is None:
-            # The veto outlasts the link, so that stopping that peer cannot trigger a bootstrap.
+            # Keep the veto after the link closes. Otherwise stopping this peer could make this
+            # server bootstrap a second cluster.
             self._veto = _vetoed_by(heard)
         self._consider()
 

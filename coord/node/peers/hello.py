@@ -53,9 +53,9 @@ class Hello:
     membership: Membership = field(default_factory=Membership)
     """The newest membership that the sender knows. Until a change, it is the one from bootstrap."""
     initial: bytes = b""
-    """Digest of the configured initial members (``bootstrap.digest_of``). Empty while the server
-    does not agree to a bootstrap, because peers of every release bootstrap only if all digests
-    match."""
+    """Digest of the configured initial members (``bootstrap.digest_of``). A server leaves it empty
+    to keep its peers from bootstrapping. This works with peers of every release, because they
+    bootstrap only if all digests match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""
@@ -65,7 +65,7 @@ class Hello:
     protocol: int = PROTOCOL
     protocol_min: int = PROTOCOL_MIN
     observer: bool = False
-    """While ``empty``: asks the leader to add this server as an observer."""
+    """Asks the leader to add this server as an observer. Applies only while ``empty`` is true."""
     publish_client: bool = True
     """Whether /zookeeper/config may list client addresses."""
     upgrade_hold: bool = False
@@ -79,7 +79,8 @@ class Hello:
         return {**self.as_dict(), "magic": MAGIC, "membership": self.membership.encode()}
 
     def is_listed_in(self, membership: Membership) -> bool:
-        """Whether the membership lists the sender's id and incarnation, even as outgoing."""
+        """Whether the membership lists the sender's id and incarnation, as a member or as an
+        outgoing voter of a joint configuration."""
         return any(
             member.id == self.node_id and member.incarnation == self.incarnation
             for member in (*membership.members, *membership.outgoing)

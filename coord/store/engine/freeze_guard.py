@@ -14,8 +14,8 @@ from pathlib import Path
 
 
 class FreezeGuard:
-    """Writes to its own unnamed file, so that it never waits for another writer. The guard does
-    nothing if that file cannot be created."""
+    """Waits out a freeze by writing to an unnamed file. No one else uses that file, so the write
+    cannot be delayed by another writer. The guard does nothing if the file cannot be created."""
 
     def __init__(self, directory: Path | None) -> None:
         self._fd = -1

@@ -45,7 +45,7 @@ class SortedLayer:
             keys += added
             keys.sort()
             return
-        # One at a time is faster for a few: sorting compares every key.
+        # For a few new keys, inserting each is faster than a sort, which compares every key.
         for key in added:
             insort(keys, key)
 

@@ -26,7 +26,8 @@ _SIZE: Final = _BODY.size + _SUM.size
 
 
 class CommitFloor:
-    """The memory-mapped file. If it cannot be created or mapped, updates are not stored.
+    """The memory-mapped file that records the newest durable commit. If the file cannot be created
+    or mapped, updates are kept only in memory.
 
     Invariant: ``number`` is at most the number of the newest durable commit.
     """

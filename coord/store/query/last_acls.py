@@ -14,12 +14,12 @@ STEP_WORK: Final = 2 * MIB
 """The work that all searches together may do before one yields to the event loop. Work is measured
 in bytes of the journal read, plus DECODE_WEIGHT for each decoded change."""
 DECODE_WEIGHT: Final = 1 * KIB
-"""The work of decoding one change."""
+"""The work of decoding one change, as the equivalent number of bytes read."""
 KEPT_ROWS_MAX: Final = 64
 KEPT_BYTES_MAX: Final = 64 * MIB
 """The size limit of the cache. The most recently used row is kept even if it is larger."""
 _ITEM_BYTES: Final = 150
-"""The memory of a found ACL, besides its bytes and its path."""
+"""The memory overhead of one item in ``LastAcls.found``, excluding the ACL and the path."""
 
 
 class LastAcls:
@@ -37,16 +37,18 @@ class LastAcls:
         self.found: dict[str, bytes] = {}
         """The packed ACLs found so far. A path's ACL is final only after a search for that path."""
         self._pieces: dict[int, list[bytes]] = {}
-        """The undecoded pieces of each journal record that matched a search, by the record's number
-        within the row."""
+        """For each of the row's journal records that matched a search, its pieces that are not
+        decoded yet. The key is the record's number within the row."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """Whether a search must decode every piece instead of stopping at the first match. A
         transaction that also creates znodes may delete a path twice, and the last delete counts."""
 
     def search(self, new_journal: Callable[[], history.JournalReader], path: str) -> Iterator[int]:
-        """Add the path to ``found`` if the entry deleted it, yielding the work of each step.
+        """If the entry deleted ``path``, add the znode's ACL to ``found``. Yields the amount of
+        work done in each step (see STEP_WORK).
 
-        Entries may be applied between steps, but the caller must stop if the row is trimmed.
+        Entries may be applied between steps, but the caller must stop if this entry's history is
+        dropped meanwhile.
         """
         pattern = b"" if self._must_decode_all else search_pattern(path.encode())
         for number in range(self.row.spilled or 1):
@@ -103,7 +105,8 @@ class RecentDeletes:
             self._keep(deleted)
             yield journal.work
         for work in deleted.search(new_journal, path):
-            self._keep(deleted)  # Its size has grown, and the caller may not resume.
+            # Enforce the size limit after each step, since the caller may abandon the search.
+            self._keep(deleted)
             yield work
         self._keep(deleted)
 

@@ -95,7 +95,7 @@ class SnapshotStorage(Protocol):
         ...
 
     def discard(self, checksum: bytes) -> None:
-        """Remove a snapshot that is not kept."""
+        """Remove a written or received snapshot that has not been passed to ``keep``."""
         ...
 
     def discard_others(self, checksums: Collection[bytes]) -> None:

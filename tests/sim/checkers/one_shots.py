@@ -51,7 +51,8 @@ class Timeline:
         return self._heard[key]
 
     def once(self, path: str, table: str) -> Heard:
-        """The events that would fire a one-shot watch on ``path`` in ``table``."""
+        """The events that would fire a one-shot watch on ``path``. ``table`` is the kind of watch,
+        "data" or "child"."""
         key = (path, table)
         if key not in self._once:
             whole = self.standing(path, PERSISTENT)
@@ -124,7 +125,8 @@ class Watches:
         """The revision at which each one-shot watch was armed, by (table, path)."""
         self._standing: dict[tuple[str, int], _Standing] = {}
         self._meanwhile: list[Fired] = []
-        """Events without a revision. They are checked when the reply to ``set_watches`` arrives."""
+        """Events that fired while watches were being restored, and so have no revision. They are
+        checked when the reply to ``set_watches`` arrives."""
 
     def problems(self) -> Iterator[str]:
         for item in self._items:
@@ -189,7 +191,8 @@ class Watches:
                 self._arm(armed, asked.path, reply.revision)
 
     def _on_question(self, asked: Asked, reply: Replied) -> Iterator[str]:
-        """The request must succeed exactly if such a watch is armed. A removal disarms it."""
+        """Check that a checkWatches or removeWatches succeeded exactly if a matching watch is
+        armed. For removeWatches, also disarm the matching watches."""
         tables = KINDS[asked.mode]
         once = {(TABLE[name], asked.path) for name in tables if name in TABLE} & self._armed.keys()
         modes = {(asked.path, MODES[name]) for name in tables if name in MODES}

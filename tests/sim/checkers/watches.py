@@ -57,8 +57,8 @@ class _Expected:
         key = (path, mode)
         if key not in self._heard:
             heard = self._heard[key] = self._replay.heard_by(path, mode)
-            # Do not require the events of a znode that an ACL makes unreadable at a later revision,
-            # because a resumed stream skips them.
+            # Do not require the events of a znode that a later ACL change makes unreadable, because
+            # a stream that resumes after that change skips them.
             hidden_at = self._replay.hidden_at
             heard.revisions = [
                 revision
@@ -95,7 +95,8 @@ class _Stream:
         return [f"watches/newer-state: {self.name}: a reply at {revision} before event {owed}"]
 
     def is_compacted(self, compactions: set[int]) -> bool:
-        """Whether compaction prevented a resume between the last event and the next one.
+        """Whether a resume was refused because of compaction, at a revision between the last event
+        received and the next one expected.
 
         ``compactions`` has the revisions from which a resume was refused.
         """
@@ -264,8 +265,8 @@ def _check_subscription(
 def _compactions(history: History, subscription: Subscription) -> set[int]:
     """The revisions from which the client tried to resume and was refused because of compaction.
 
-    After such a refusal the library delivers a listing, and replies to other requests may precede
-    it.
+    After such a refusal the library delivers a listing instead of the missed events, and replies to
+    other requests may precede that listing.
     """
     found: set[int] = set()
     for transcript in history.transcripts:

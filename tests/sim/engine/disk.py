@@ -71,7 +71,7 @@ class SimLogWriter:
         self._writing: list[tuple[LogWrite, OnDone]] = []
 
     def submit(self, write: LogWrite, on_done: OnDone) -> None:
-        """Queue one write; everything queued while the disk is busy goes in one transaction."""
+        """Queue a write. All writes queued during one transaction are committed in the next."""
         self._queue.append((write, on_done))
         if not self._writing:
             self._begin()

@@ -42,13 +42,14 @@ class Conditions:
     delay_us_min: int = 200
     delay_us_max: int = 2_000
     break_ppm: int = 0
-    """The probability that writing an item resets the stream instead."""
+    """The probability that a write resets the stream instead of sending its item."""
     drop_ppm: int = 0
     """The probability that a batch is dropped, as if the send queue were full."""
     duplicate_ppm: int = 0
     """The probability that a batch is sent a second time after a delay."""
     reorder_ppm: int = 0
-    """The probability that a batch is delayed, and perhaps sent on a newer stream to the peer."""
+    """The probability that a batch is held back for a random time, so that later ones overtake it.
+    If the peers reconnect meanwhile, it is sent on the new stream."""
     late_us_max: int = 300_000
     """The longest delay of a duplicated or reordered batch."""
 
@@ -217,7 +218,8 @@ class _Dial:
         self._network = network
         self._process = process
         self._epoch = process.epoch
-        """A paused listener may answer after the dialler has restarted. That answer is dropped."""
+        """Identifies the current start of the dialler's process. A paused listener may answer after
+        the dialler has restarted, and such an answer is dropped."""
         self._done: Dialled | None = done
         self._near: End | None = None
 
@@ -227,7 +229,7 @@ class _Dial:
             return
         done, self._done = self._done, None
         if end is not None and end.closed:
-            end, answer = None, None  # The stream broke before the dialler received it.
+            end, answer = None, None  # The stream broke before the listener's answer arrived.
         if done is not None:
             done(end, answer)
         elif end is not None:
@@ -355,7 +357,7 @@ class Network:
         """Accept connections to ``port`` of ``process`` until the process dies."""
         self._listeners[process.name, port] = (process, process.epoch, accept)
         for end in self._silent.pop(process.name, ()):
-            # The machine is back and answers the old stream's packets with a reset.
+            # The machine has restarted after a power loss, and resets the streams that it had open.
             self.kernel.schedule(self.delay_us(), end.ended, end.process)
 
     def unlisten(self, process: Process, port: str) -> None:

@@ -214,7 +214,8 @@ def _ask(
 
 
 def _retire(strike: Strike, node: int) -> None:
-    """Later wipe a removed server so that it can rejoin, unless its data may still be needed."""
+    """After a delay, wipe and restart a removed server so that it can be added again. Do nothing if
+    the cluster may still need its data."""
     cluster = strike.cluster
 
     def empty() -> None:

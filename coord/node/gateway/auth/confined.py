@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 _BEFORE_LOGIN: Final = frozenset({rq.Auth, rq.Sasl, rq.Ping, rq.HangUp, rq.Connect, rq.Admin})
-"""The handlers of Connect and Admin check the login themselves."""
+"""The requests that pass this check without a login. The handlers of Connect and Admin check the
+login themselves."""
 _READS_PATH: Final = frozenset(
     {rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.CountDescendants, rq.ListWatch}
 )
@@ -48,8 +49,8 @@ def screened(conn: Connection, request: Any) -> Any:
 
 
 def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
-    """Return the packed Stat of an ancestor of a granted path, or None if the roles of ``who``
-    cover ``path`` itself or nothing below it. Raises NoNodeError, NoAuthError."""
+    """Return the packed Stat of ``path`` if the roles of ``who`` do not cover it but grant a path
+    below it, and otherwise None. Raises NoNodeError, NoAuthError."""
     if not authorization.leads_to_grant(path, who):
         return None
     found = reader.acl(path)

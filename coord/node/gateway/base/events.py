@@ -15,10 +15,12 @@ class GatewayEvents(Protocol):
         """Requests have arrived and are about to be handled."""
 
     def on_resumed(self, conn: Connection) -> None:
-        """A connection has lost a pause reason, so its queued requests may be due."""
+        """One of the reasons for pausing a connection has ended, so it may now be possible to serve
+        its queued requests."""
 
     def on_closed(self, conn: Connection) -> None:
         """The server has closed a connection, whose resources must be released."""
 
     def on_apply_released(self) -> None:
-        """Applying the log may resume, after waiting for watch events to be matched or sent."""
+        """The server may apply entries again. It had paused while watch events were being matched
+        or the event queues were full."""

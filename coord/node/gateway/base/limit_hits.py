@@ -29,8 +29,8 @@ _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
 _ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
 """Recognizes the ACL size limit by its message, since a malformed ACL has the same error code."""
 REFUSED_EARLIER: Final = "limit exceeded: "
-"""Marks an error that was counted when the operation was refused. The operation still enters the
-log, as a ``Refuse``, so ``LimitHits.applied`` must not count it again."""
+"""Marks the message of a limit error that is already counted. The refused operation still enters
+the log, as a ``Refuse``, and ``LimitHits.applied`` must not count its error a second time."""
 
 
 class Client(Protocol):

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 LOCAL_SESSION: Final = 1 << 62
-"""The bit that marks the id of a session created in read-only mode. No log index is that large, so
-no server knows such a session, and its client opens a real one later."""
+"""The bit that marks the id of a session created in read-only mode. A real session's id is a log
+index, which is never that large. The cluster therefore does not recognise a marked id, and the
+client has to open a real session later."""
 
 REFUSED: Final = frozenset({
     rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi, rq.Sync, rq.Reconfig,

@@ -22,8 +22,8 @@ class CurrentTree:
         self.reader = TreeReader(store.tree)
 
     def get(self) -> TreeReader:
-        """Return ``reader``. Code that must see a replaced reader takes this method as a
-        callback."""
+        """Return ``reader``. Pass this method instead of the reader to code that may still be
+        running after ``reopen``."""
         return self.reader
 
     def reopen(self) -> None:

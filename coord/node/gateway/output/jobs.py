@@ -22,8 +22,8 @@ LOGGED_PATH_CHARS_MAX: Final = 256
 
 
 class Jobs:
-    """Runs the steps of requests. The steps send the reply, or raise a CoordError that is sent as
-    the reply."""
+    """Runs requests that are written as generators. A generator sends its own reply, or raises a
+    CoordError, which this class sends as the reply."""
 
     def __init__(self, scheduler: Scheduler, replies: Replies) -> None:
         self._scheduler = scheduler
@@ -46,7 +46,7 @@ class Jobs:
             queue.add(job, partial(describe, conn, request))
 
     def start(self, conn: Connection, xid: int, request: Any, steps: Steps[None]) -> None:
-        """Take a request's first step at once, and ``add`` the rest if there is any."""
+        """Run a request's first step at once, and any remaining steps in the background."""
         if self.step(conn, xid, steps):
             self.add(conn, xid, request, steps)
 

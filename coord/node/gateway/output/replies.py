@@ -51,8 +51,8 @@ class Replies:
     ) -> None:
         self._dirty: dict[Connection, None] = {}
         self._is_flush_scheduled = False
-        """Stays true after a direct call of ``flush``, so that at most one callback is scheduled
-        per loop iteration."""
+        """Whether a callback that calls ``flush`` is pending. Calling ``flush`` directly does not
+        reset this, so that at most one callback is scheduled per loop iteration."""
         self._tree = tree
         self._traffic = traffic
         self._queues = queues
@@ -105,7 +105,8 @@ class Replies:
             self.mark(conn)
 
     def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
-        """Send a frame with a large value. It is copied only if it must wait behind events."""
+        """Send a frame with a large value, given in pieces. The pieces are joined, which copies the
+        value, only if the frame must wait behind watch events."""
         self.flush()
         if self._queues.revision_of(conn) is not None:
             self.send(conn, b"".join(pieces))
@@ -113,8 +114,8 @@ class Replies:
             self._queues.write_pieces(conn, pieces)
 
     def event(self, conn: Connection, revision: int, frame: bytes) -> None:
-        """Send an event. It is written at once if no reply may have to precede it, so that the
-        first of many watchers do not wait for the last."""
+        """Send a watch event. It bypasses the outbox unless a reply may have to precede it. When a
+        change has many watchers, the first ones thus need not wait until all events are built."""
         if conn.in_flight or conn in self._dirty:
             conn.outbox.add_at(revision, frame)
             self.mark(conn)
@@ -132,7 +133,8 @@ class Replies:
         if conn.phase is Phase.CLOSED:
             return
         revision = self._queues.revision_of(conn)
-        if revision is None or not conn.traffic.sent:  # Nothing overtakes the handshake.
+        # If nothing has been sent yet, the reply must queue behind the handshake's reply.
+        if revision is None or not conn.traffic.sent:
             self.reply(conn, xid)
         else:
             self._queues.write(conn, [conn.codec.reply(xid, revision, ())])
@@ -140,8 +142,8 @@ class Replies:
     def flush(self, revision: int | None = None) -> None:
         """Write all queued frames to their sockets.
 
-        ``revision`` is the newest that the queued replies can reflect, by default the current one.
-        They do not wait for the events of later revisions.
+        ``revision`` is the newest revision that the queued replies can reflect, by default the
+        current one. The replies do not wait for the events of later revisions.
         """
         if not self._dirty:
             return
@@ -171,8 +173,8 @@ class Replies:
         if conn.phase is not Phase.CLOSED:
             self.flush()
             if not conn.is_close_next:
-                # Queued requests are dropped unless the first closes the session. That one is still
-                # proposed, because its client will not reconnect to repeat it.
+                # Drop the queued requests, unless the first one closes the session. That request
+                # must still be proposed, because the client will not reconnect to repeat it.
                 conn.drop_waiting()
             self._queues.close(conn)
             self._events.on_closed(conn)
@@ -185,11 +187,11 @@ class Replies:
             self.close(conn)
 
     def close_many(self, conns: Iterable[Connection]) -> None:
-        """Stop serving connections at once, and ``close`` them in a job."""
+        """Stop serving the connections immediately, and ``close`` them in a background job."""
         self._close_in_steps(_stop_serving(conns), self.close)
 
     def end_many(self, conns: Iterable[Connection], reason: str, message: str) -> None:
-        """Stop serving connections at once, and ``end`` them in a job."""
+        """Stop serving the connections immediately, and ``end`` them in a background job."""
         end = partial(self.end, reason=reason, message=message)
         self._close_in_steps(_stop_serving(conns), end)
 

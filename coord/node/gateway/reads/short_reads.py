@@ -65,7 +65,8 @@ class ShortReads:
             elif kind is rq.GetAcl:
                 body = self._get_acl(conn, request)
             else:
-                body = (request.path,)  # A sync gets here once this server has caught up.
+                # The request is a sync, which is served only after this server has caught up.
+                body = (request.path,)
         except UnloadedAclError:
             body = ()
         except StorageError:
@@ -76,7 +77,7 @@ class ShortReads:
         return conn.codec.reply(xid, self._tree.reader.revision, body) if body else None
 
     def _list_at_once(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
-        """The body of a listing's reply; empty if the directory must be read by a job."""
+        """The body of a listing's reply, or () if the listing is slow enough to need a job."""
         path, watch, _, after, limit, revision = request
         if after or revision:
             return self._short_page(conn, request)
@@ -143,7 +144,8 @@ class ShortReads:
         path, reader = request.path, self._tree.reader
         if request.limit and request.revision:
             if reader.stat(path) is not None:
-                self.check(conn, reader, path, READ, is_inline)  # The current ACL applies too.
+                # Later pages are read from an older view, but the current ACL must allow them too.
+                self.check(conn, reader, path, READ, is_inline)
             reader = self.pages.next(conn.session, path, request.revision)
         stat = reader.stat(path)
         if stat is None:
@@ -160,8 +162,9 @@ class ShortReads:
         *,
         more: bool,
     ) -> tuple[Any, ...]:
-        """Return the body of a listing's reply, and set its watch. The first of several pages keeps
-        a view of the tree for the later ones, and the last releases it. Raises CoordError."""
+        """Return the body of a listing's reply, and set its watch. For a paged listing, keep a view
+        of the tree from the first page until the last, so that all pages show the same revision.
+        Raises CoordError."""
         if more and not request.revision:
             self.pages.first(conn.session, request.path, self._tree.reader)
         elif request.limit and request.revision and not more:
@@ -193,9 +196,9 @@ class ShortReads:
     def check(
         self, conn: Connection, reader: TreeReader, path: str, wanted: int, is_inline: bool = False
     ) -> None:
-        """Check the ACL of ``path``, right after ``reader`` found it. Raises NoAuthError.
+        """Check the ACL of ``path``, which must exist in ``reader``. Raises NoAuthError.
 
-        With ``is_inline``, an ACL that must be loaded in steps raises UnloadedAclError.
+        With ``is_inline``, raises UnloadedAclError if the ACL has to be loaded by a job.
         """
         if reader.is_restricted:
             packed = reader.packed_acl(path)

@@ -95,8 +95,8 @@ class Delivery:
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)
             yield min(len(matching.events) - at, STEP_ITEMS)
-        # Cap the size, so that one very large batch cannot by itself fill the event queues, which
-        # would stop the log from being applied.
+        # Cap the size that this batch is charged in the event queues. Otherwise one very large
+        # batch could fill the queues by itself, which would stop the log from being applied.
         publication.size = min(publication.size, QUEUED_BYTES_MAX // 4)
         for path, deletion in matching.parents.items():
             acl_bytes = publication.note_parent(self._tree.reader, path, deletion)

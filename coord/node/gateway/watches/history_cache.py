@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 REPLAY_CHANGES: Final = 256
-"""The changes of history that are read at a time, which takes about 5 ms."""
+"""The number of changes to read from the history in one step, which takes about 5 ms."""
 REPLAY_BYTES: Final = 1 * MIB
-"""A slice ends early with the revision at which its changes reach this size."""
+"""Once a slice's changes reach this size, the slice ends at the next revision boundary."""
 LONG_REVISION_CHANGES: Final = 512
 """The most changes in a slice of several revisions. A revision with more changes is called long,
 and is read over several calls."""
 LONG_REVISION_BYTES: Final = 2 * MIB
-"""Like LONG_REVISION_CHANGES, for the size of the changes."""
+"""The same limit as LONG_REVISION_CHANGES, but on the total size of the changes."""
 PAST_BYTES_KEPT: Final = 32 * MIB
 """The memory limit for all cached slices. The slice that was read last is kept regardless."""
 _CHANGE_BYTES: Final = 1 * KIB
@@ -38,8 +38,9 @@ _revision: Final = attrgetter("revision")
 
 
 class Missed(NamedTuple):
-    """The changes that a stream may have to receive next, up to revision ``end``. ``unread`` holds
-    the keys of the large values that were not loaded with the changes."""
+    """The next changes for a stream that is catching up, through revision ``end``. They may include
+    changes to paths that the stream does not watch. ``unread`` holds the keys of the large values
+    that were not loaded with the changes."""
 
     changes: list[Change]
     end: int
@@ -68,7 +69,8 @@ class HistoryCache:
         self._kept: list[_Slice] = []
         self._size = 0
         self._long: tuple[_Slice, Iterator[Change], TreeReader] | None = None
-        """The long revision that is being read. Nothing else is read meanwhile."""
+        """The partly read long revision (see LONG_REVISION_CHANGES): its slice so far, its
+        remaining changes and their reader. No other slice is read until this one is complete."""
 
     def after(self, reader: TreeReader, revision: int, path: str) -> Missed:
         """Return the next changes after ``revision`` that may concern a stream on ``path``.
@@ -78,7 +80,8 @@ class HistoryCache:
         """
         if self._long is not None:
             piece, _, source = self._long
-            if source is not reader or piece.after < reader.floor:  # The rest cannot be read.
+            # Abandon the long revision if the tree was replaced or the revision was compacted.
+            if source is not reader or piece.after < reader.floor:
                 self._long = None
         kept, has_read = self._kept, False
         while revision < reader.revision:
@@ -140,7 +143,9 @@ class HistoryCache:
     def _read_long(self) -> None:
         assert self._long is not None
         piece, rest, reader = self._long
-        self._long = None  # After an error, ``rest`` would appear to be complete.
+        # Clear this first. If ``rest`` raises an error it yields nothing more, and a later call
+        # would mistake the partial revision for a complete one.
+        self._long = None
         changes: list[Change] = []
         size, is_whole = 0, True
         for change in rest:
