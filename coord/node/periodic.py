@@ -28,7 +28,8 @@ class PeriodicTasks:
         self._now_ms += ticks * TICK_MS
 
     def align(self) -> None:
-        """Advance the time to a multiple of UPKEEP_MS, so that the next is UPKEEP_MS from now."""
+        """Round the time up to a multiple of UPKEEP_MS, so that the next upkeep is a full UPKEEP_MS
+        from now."""
         self._now_ms += -self._now_ms % UPKEEP_MS
 
     def ticks_to_upkeep(self) -> int:

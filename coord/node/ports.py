@@ -36,7 +36,7 @@ class Loop(Protocol):
     """Runs calls on the node's one thread."""
 
     def call_soon(self, call: Callable[[], None], /) -> object:
-        """Run after the input that is ready now has been read."""
+        """Run ``call`` soon, but only after the loop has read the input that is already waiting."""
         ...
 
     def call_later(self, delay_ms: int, call: Callable[[], None]) -> Cancellable:
@@ -56,11 +56,12 @@ class Host(Protocol):
     """The process that a node runs in. No method is called while the node is being constructed."""
 
     def after_timer(self) -> None:
-        """Called at least every UPKEEP_MS, so that the process needs no second timer."""
+        """Called at least every UPKEEP_MS, so that the host can do its periodic work without a
+        timer of its own."""
         ...
 
     def on_new_leader(self) -> None:
-        """The node has added a leader to its list of recent leaders."""
+        """Called when the node's list of recent leaders has grown, so that the host can save it."""
         ...
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
@@ -80,7 +81,8 @@ class PeerHandler(Protocol):
     """The callbacks through which a transport reports messages and link changes."""
 
     def before_input(self) -> None:
-        """Called before received bytes are handled, so that a stall can be noticed first."""
+        """Called before received bytes are handled, so that the node can first detect whether its
+        own process has been stalled."""
         ...
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
@@ -160,7 +162,8 @@ class Codec(Protocol):
         ...
 
     def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
-        """Encode changes, to be passed to the method ``events``. An empty list gives a bookmark."""
+        """Encode the ``changes`` argument of the method ``events``. A message whose list of changes
+        is empty is a bookmark."""
         ...
 
     def events(

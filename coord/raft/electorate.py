@@ -29,18 +29,19 @@ class Electorate:
         self.membership = membership
         self.index = index
         """The index of the CONFIG entry. For a configuration recovered from a snapshot or at
-        startup, it may be a later committed index."""
+        startup, this may instead be a committed index after that entry."""
         self.members: dict[NodeId, Incarnation] = {
             m.id: m.incarnation for m in (*membership.outgoing, *membership.members)
         }
-        """Every server that receives the log. An id being replaced has its new incarnation."""
+        """The incarnation of every server that receives the log, by id. While a wiped server is
+        being replaced, its id maps to the new incarnation."""
         self.incoming: list[NodeId] = [m.id for m in membership.voters]
         self.outgoing: list[NodeId] = [
             m.id if self.members[m.id] == m.incarnation else NO_NODE for m in membership.outgoing
         ]
         """The outgoing voters, with NO_NODE for one whose disk was wiped. That voter counts towards
-        the total but never agrees. Its replacement has the same id but not its votes or entries,
-        and must not be counted for it."""
+        the total but never agrees. The server that replaces it has the same id but has lost its
+        votes and entries, so the new server must not count as the old voter."""
         self.voters: list[NodeId] = sorted({*self.incoming, *self.outgoing} - {NO_NODE})
         """The voters of both configurations, sorted by id."""
 

@@ -136,7 +136,8 @@ def on_heartbeat(raft: Raft, message: Heartbeat) -> None:
 
 
 def on_leader_durable(raft: Raft, message: AppendAccepted) -> None:
-    """Record how much of its log the leader has on disk, and commit if that makes a majority."""
+    """Record the leader's durable index, and commit the entries that the leader and this follower
+    both have on disk if the two servers form a majority."""
     is_voter = raft.electorate.is_voter(message.frm, message.incarnation)
     if message.frm == raft.leader and is_voter:
         raft.leader_match = max(raft.leader_match, message.match)

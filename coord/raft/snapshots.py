@@ -86,13 +86,15 @@ def on_progress(raft: Raft, progress: Progress, message: SnapshotProgress) -> No
 
 
 def has_arrived(raft: Raft, progress: Progress) -> bool:
-    """Whether the follower has reached the snapshot's index, or can continue from the log."""
+    """Whether the transfer can end, because the follower's log has reached the snapshot's index or
+    the leader's log still has the next entry that the follower needs."""
     assert progress.snapshot is not None
     return progress.match + 1 >= min(raft.log.first, progress.snapshot.index + 1)
 
 
 def tick(raft: Raft) -> None:
-    """Ask again for the offset in a stalled transfer, and restart a refused one after a pause."""
+    """Ask the follower of a stalled transfer which offset it needs next. If the follower refused
+    the snapshot, restart the transfer after a pause."""
     for progress in raft.progress.values():
         if progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_silence += 1
@@ -170,7 +172,9 @@ def chunk_stored(raft: Raft, checksum: bytes, next_offset: int) -> None:
     """Tell the leader that the driver has stored the file up to ``next_offset``."""
     meta = raft.installing
     if meta is not None and meta.checksum == checksum and next_offset < meta.length:
-        raft.installing = None  # The last chunk did not complete the file.
+        # The chunk that claimed to be the last left the file incomplete, so cancel the
+        # installation.
+        raft.installing = None
     _report(raft, checksum, next_offset, failed=False)
 
 
@@ -204,13 +208,15 @@ def installed(raft: Raft, meta: SnapshotMeta) -> None:
         f"installed {meta.index} over {raft.log.commit} as {raft.role.value}",
     )
     raft.installing = None
-    # Earlier writes and the queued acknowledgement refer to the discarded log.
+    # The log writes in flight and the queued acknowledgement refer to the discarded log, so they
+    # must not mark any entry of the new log as durable.
     for record in raft.outstanding:
         record.last = Index(0)
     raft.pending_ack = None
     raft.log.restore(meta.index, meta.term)
     raft.restore_configuration(meta.membership, meta.index)
-    # The installation has already stored the membership.
+    # The driver stored the membership when it installed the snapshot, so the next Ready need not
+    # ask for that again.
     raft.membership_changed = False
     raft.note(f"installed snapshot {meta.index}")
     if raft.leader not in (NO_NODE, raft.id):

@@ -37,8 +37,9 @@ NEWCOMERS: Final = ("add", "promote", "replace")
 ADDED_BEFORE_MS: Final = 3_000
 WILD_FAULTS: Final = ("clock-rate", "clients", "isolate")
 WILD_TIMEOUT_MS: Final = 4_000
-"""The session timeout in ``draw_wild``. It is longer than the expiry grace period, so a leader
-whose clock runs at double speed expires sessions too early."""
+"""The session timeout in ``draw_wild``. A leader whose clock runs at double speed waits only half
+of the timeout plus the expiry grace period. The timeout is longer than the grace period, so that
+this leader expires sessions too early."""
 WILD_LENGTH_MS: Final = 6_000
 THINK_MS_MAX: Final = 8_000
 ROLE_WEIGHTS: Final = {"any": 5, "leader": 3, "follower": 2, "learner": 1}
@@ -69,7 +70,7 @@ LARGE: Final = {
     "listed_names": (1, 2, 4),
     "slice_end_percent": (3, 15, 50),
 }
-"""Knob values that make the server treat a modest request as a large one."""
+"""Low knob values that make the server use its code for large requests on small ones too."""
 CURRENT_CHANCE: Final = 0.8
 LARGE_CHANCE: Final = 0.85
 PROGRAM_CHANCE: Final = 0.8
@@ -108,7 +109,8 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
     if stream.random() < CURRENT_CHANCE:
         plan.level = FEATURE_LEVEL
     else:
-        for _ in range(3):  # Several, because half of them upgrade only one server.
+        # Schedule several upgrade faults, because half of them upgrade only one server.
+        for _ in range(3):
             at_ms = stream.randrange(plan.fault_ms // 2)
             more.append(Fault(at_ms, "upgrade", length_ms=300, pick=stream.randrange(PICKS)))
     for name, values in LARGE.items():
@@ -118,7 +120,8 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
         plan.programs = ("user", *plan.programs)
         more += _draw_account_changes(stream, plan)
     if stream.random() < PROGRAM_CHANCE:
-        at = stream.randrange(3)  # The position decides which client type runs the program.
+        # The position in the list decides which clients, and so which client type, run the program.
+        at = stream.randrange(3)
         plan.programs = (*plan.programs[:at], "bulk", *plan.programs[at:])
         plan.clients += "user" in plan.programs
     plan.faults = tuple(sorted((*plan.faults, *more), key=lambda fault: fault.at_ms))
@@ -134,7 +137,7 @@ def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
 def _shorten(plan: Plan) -> None:
     """Compress a long plan's faults and operations into less simulated time.
 
-    Heartbeats are most of the cost of a long run, and an observer adds about half as many again.
+    Heartbeats are most of the cost of a long run, and an observer adds about 50% more of them.
     """
     if plan.fault_ms >= SHORTENED_FROM_MS:
         for name in ("fault_ms", "think_ms", "snapshot_ms"):

@@ -35,7 +35,8 @@ COUNT_SUBTREE: Final = 320
 Answer = tuple[int, tuple[Any, ...]]
 """A reply, as (code, body)."""
 _ROLE_NEEDS: Final = {CREATE: MAY_CREATE, DELETE: MAY_DELETE, SET: MAY_WRITE, CHECK: MAY_READ}
-"""The permission that a role must grant for each operation that logged-in clients send."""
+"""Maps each operation that the simulator's logged-in clients send to the permission that one of the
+client's roles must grant."""
 
 
 class TreeWithRoles(Tree):

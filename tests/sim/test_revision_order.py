@@ -85,8 +85,8 @@ def _applied_twice(made: Handmade) -> None:
 
 
 def _one_number_executed_twice(made: Handmade) -> None:
-    """Log a transaction twice with one sequence number. It has no session, because the model would
-    otherwise skip the duplicate."""
+    """Log a transaction twice with the same sequence number. The entries name no session, because
+    the reference model would otherwise skip the second as a duplicate."""
     fields = (MULTI, 0, 0, 1, 0, None, ((SET, "/r", b"3", -1),))
     made.history.log += [entry(made.model.index + step, fields) for step in (1, 2)]
 
@@ -150,7 +150,8 @@ def _session_goes_back(made: Handmade) -> None:
 
 
 def _asked_for_the_other_way_round(made: Handmade) -> None:
-    """Make two resent writes take effect in the opposite order to that of their requests."""
+    """Make two resent writes take effect in the opposite order to the one in which the client first
+    sent them."""
     ops = made.history.ops
     first, second = _of_kind(made, "set")[:2]
     one, two = ops.index(first), ops.index(second)

@@ -59,7 +59,8 @@ def mark(text: str) -> bytes:
 
 
 def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps:
-    """Apply a command as the server's version would. An older one rejects a mark as unknown."""
+    """Apply a command as the version installed on this server would. A version older than the
+    simulated next one rejects a mark as an unknown command."""
     at = commands.STAMP.size
     is_mark = payload[at : at + len(_HEAD)] == _HEAD
     is_next = isinstance(ctx.limits, NextLimits)
@@ -166,12 +167,13 @@ def open_machine(env: WriteBehind, limits: ApplyLimits) -> StateMachine:
         return NextMachine(env, limits)
     try:
         return StateMachine(env, limits)
-    except ValueError as error:  # The current version raises this for an extra field.
+    except ValueError as error:
+        # The current version raises ValueError when it decodes a session row in the wide format.
         raise NewerFormatError(f"a record is not as this version writes it: {error}") from error
 
 
 def met_both_widths(machine: StateMachine) -> bool:
-    """Whether the state machine loaded session rows of both widths."""
+    """Whether the state machine loaded session rows in both the current and the wide format."""
     return isinstance(machine, NextMachine) and len(machine.widths) > 1
 
 

@@ -89,7 +89,8 @@ def body_of(kind: str, body: Any) -> tuple[Any, ...]:
     if kind == "multi_read":
         return tuple(_read_body(*result) for result in body)
     if kind == "multi" and not multi_code(body):
-        return tuple(_part_body(*result) for result in body)  # A create may have no Stat.
+        # The result of a create includes a Stat only in some variants of the operation.
+        return tuple(_part_body(*result) for result in body)
     return ()
 
 

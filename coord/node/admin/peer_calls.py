@@ -34,7 +34,7 @@ class PeerCalls:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._calls: dict[int, _Call] = {}
-        """By number, oldest first."""
+        """The unanswered calls by call number, oldest first."""
         self._stale_call = 1
         """Calls below this number have waited since before the last ``expire``."""
         self._next_call = 1
@@ -51,8 +51,8 @@ class PeerCalls:
         """Send a request to another server. ``done`` is called within twice CALL_MS_MAX. Raises
         LimitError.
 
-        ``as_leader`` means that the server is asked because it leads, and may make a change. Any
-        other call must only read.
+        ``as_leader`` means that ``member`` is asked because it is the leader. Only such a request
+        may change anything.
         """
         if len(self._calls) >= CALLS_MAX:
             raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
@@ -73,7 +73,8 @@ class PeerCalls:
             del self._calls[call]
 
     def expire(self) -> None:
-        """Called every CALL_MS_MAX: give up on calls that have waited that long."""
+        """Fail the calls that were already waiting when this method last ran. It runs every
+        CALL_MS_MAX."""
         for it in self._take([call for call in self._calls if call < self._stale_call]):
             text = f"no response from server {it.member}"
             if it.as_leader:
@@ -82,7 +83,7 @@ class PeerCalls:
         self._stale_call = self._next_call
 
     def on_leadership(self) -> None:
-        """Fail the calls to the old leader, which may still have taken effect."""
+        """Fail the calls that were sent to the old leader. They may have taken effect anyway."""
         for it in self._take([call for call, it in self._calls.items() if it.as_leader]):
             it.done(
                 ConnectionLostError("the leader changed before responding; the outcome is unknown")

@@ -1,7 +1,8 @@
 """Visits the znodes of a subtree that a client could find by listing, a page at a time.
 
-The listing starts at the requested path, or at the client's grants below that path. It never enters
-a znode that the client may not read, so neither a cursor nor a count depends on what is inside.
+The listing starts at the requested path, or at the client's grants below that path. The walk skips
+the descendants of a znode that the client may not read, so cursors and counts reveal nothing about
+them.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ def is_inside(path: str, root: str) -> bool:
 
 
 def cursor_of(arguments: dict[str, Any], root: str) -> str:
-    """The argument ``after``; "" on the first page. Raises BadArgumentsError."""
+    """Return the request's argument ``after``, the path at which the previous page ended, or "" for
+    the first page. Raises BadArgumentsError."""
     after = arguments.get("after", "")
     if type(after) is not str or (after and not is_inside(after, root)):
         raise BadArgumentsError(f"after must be a path in the subtree {root}")
@@ -41,7 +43,8 @@ def roots_of(
     """Return the roots of a walk: ``path``, or the grants below it if the client's roles do not
     cover ``path`` itself. Raises NoAuthError."""
     if authorization.leads_to_grant(path, who):
-        return authorization.grants_below(path, who)  # Every grant below / allows reading.
+        # The roles need no check, as every grant on a path other than / includes read access.
+        return authorization.grants_below(path, who)
     authorization.require_role(path, READ, who)
     yield from reader().load_acl(path)
     if found := reader().acl(path):
@@ -67,14 +70,15 @@ class SubtreeWalk:
         self._step = step
         self._skip = skip
         self._decided: dict[str, tuple[tuple[int, int] | None, bool]] = {}
-        """By path, the version of an ACL and whether it allows reading."""
+        """For each path, the (czxid, aversion) of the ACL that was checked, and whether that ACL
+        lets the client read the znode."""
 
     def page(self, after: str, visit: Callable[[str, bytes], Steps[bool]]) -> Steps[str | None]:
         """Visit the znodes that follow ``after`` until ``visit`` returns True, and return the next
         page's ``after``, or None at the end.
 
-        ``visit`` gets the path and the current record of a znode, which may be unreadable. An
-        ``after`` outside the roots starts the walk again.
+        ``visit`` gets the path and the current record of a znode, even if the client may not read
+        that znode. An ``after`` outside the roots restarts the walk from the beginning.
         """
         roots = self._roots
         start = next((at for at, it in enumerate(roots) if after and is_inside(after, it)), None)

@@ -132,12 +132,12 @@ class Gateway:
         conn.pause(Pause.CONGESTED)
 
     def drained(self, conn: Connection) -> None:
-        """Continue after ``congested``."""
+        """Undo the pause of ``congested``, because the socket accepts output again."""
         if conn.pause_reasons & int(Pause.CONGESTED):
             self._queues.drained(conn)
             if conn.paused and conn.phase is Phase.ATTACHED:
-                # The server is not reading this client's pings, but a client that reads its replies
-                # is alive.
+                # The server reads no pings from a paused connection. The drained socket shows that
+                # the client is alive, so count that as a session heartbeat.
                 self.liveness.heard(conn.session)
             self.replies.resume(conn, Pause.CONGESTED)
 
@@ -175,8 +175,8 @@ class Gateway:
         self.replies.end_many(self.connections, reason, message)
 
     def abandon_all(self, reason: str, message: str) -> None:
-        """Like ``end_all``, for when the connections have missed watch events. See
-        ``Replies.abandon``."""
+        """Close every connection like ``end_all``, but send no further replies, because the
+        connections have missed watch events (see ``Replies.abandon``)."""
         for conn in self.connections:
             if conn.phase is Phase.ATTACHING:
                 self.attachments.lost(conn)  # Completing the handshake would undo the close.
@@ -201,6 +201,7 @@ class Gateway:
         return self.window.writes_in_flight > 0 or self.attachments.has_waiting
 
     def tick(self) -> None:
-        """Called by the timer: every TICK_MS while ``needs_ticks`` is true."""
+        """Propose queued writes and advance pending handshakes. The timer calls this every TICK_MS
+        while ``needs_ticks`` is true."""
         self.dispatcher.admit()
         self.attachments.tick()

@@ -167,8 +167,8 @@ class StateMachine:
 
     @property
     def was_misapplied(self) -> bool:
-        """Whether the last entries were applied by a release that does not support their feature
-        level."""
+        """Whether an older release applied the last entries although it does not support the
+        cluster's feature level. Their results may then be wrong."""
         return self._state.format < min(self.feature_level, NEWEST_FORMAT)
 
     def result_of(self, session: int, seq: int) -> Result | None:
@@ -197,8 +197,8 @@ class StateMachine:
         return decode_ended(unseal("ended", key, record))
 
     def ended_since(self, log_ms: int, limit: int, before: int = 0) -> list[int]:
-        """Up to ``limit`` sessions that have ended since ``log_ms``, newest first. The list
-        continues after the session ``before``, if one is given."""
+        """The ids of up to ``limit`` sessions that have ended since ``log_ms``, newest first. To
+        get the next page, pass the last id of the previous page as ``before``."""
         stop = None
         if before:
             last = self.ended_session(before)
@@ -332,7 +332,9 @@ class StateMachine:
 
     def _store_state(self) -> None:
         """Add the state record and the digest samples to the flush that is about to begin."""
-        totals = self._env.totals  # Setting up a tree commits records outside any batch.
+        # Take the digest and size from the environment. Unlike ``_state``, it includes the records
+        # that are committed outside any batch when a tree is set up.
+        totals = self._env.totals
         state = self._state._replace(digest=totals.digest & MASK, size=totals.size)
         self._state = self._env.head = state
         self._env.amend(self._tables.meta, STATE, self._state.encode())
@@ -419,7 +421,7 @@ class StateMachine:
                     yield  # Writing the journal row of so many changes took a whole step.
             if ctx.tree.acl_bytes > STEP_ACL_BYTES:
                 ctx.tree.acl_bytes = 0
-                # Force a yield before the next entry.
+                # The ACLs have used up this step, so force a yield before the next entry.
                 ctx.work = STEP_OPERATIONS
                 is_full = may_end_early
             if not ctx.index % JOURNAL_BLOCK_ENTRIES:

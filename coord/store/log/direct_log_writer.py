@@ -83,8 +83,9 @@ class DirectLogWriter(MeasuredLogWriter):
         log.wait_for_writer = self._wait
 
     def _try(self) -> None:
-        """Make a test write, because some file systems accept O_DIRECT but refuse the write. It
-        goes to the position of the next record, which holds nothing that is needed."""
+        """Make a test write, because some file systems open a file with O_DIRECT but refuse to
+        write to it. The write goes where the next record will be, so it overwrites nothing that is
+        still needed."""
         if self._file.room:
             self._disk.write(bytes(ALIGNMENT), self._file.position)
             self._disk.wait()

@@ -49,7 +49,7 @@ _ACL: Final = int(ChangeKind.ACL)
 DECODED_BYTES: Final = 64 * 1_024
 """The bytes of changes that are decoded at once. Ending one session can make 50,000 changes."""
 SKIPPED_MAX: Final = 500
-"""The most changes of a path that are skipped to find the start of a history page."""
+"""The most changes of a path that a search may skip to find the start of a history page."""
 CHANGE_WEIGHT: Final = 4_096
 """The work of decoding or describing one change."""
 IDENTITY_WEIGHT: Final = 128
@@ -59,13 +59,14 @@ ROW_WEIGHT: Final = 512
 SEARCHED_BYTES: Final = 1_024 * 1_024
 """The work after which a search pauses."""
 SUMMARY_WORK_MAX: Final = 4 * SEARCHED_BYTES
-"""The limit on the work of one ``summaries_after`` call that has an ``entry_max``."""
+"""If ``summaries_after`` is given an ``entry_max``, it raises LimitError instead of doing more work
+than this."""
 
 Former = tuple[bytes, bytes, bytes]
 """(data, packed Stat, packed ACL) of a znode before a change."""
 Unread = dict[int, tuple[bytes, bytes]]
-"""The values that were not read. Maps the ``id`` of a Change to the blob keys of its new and old
-value, with b"" for a value that was not left out."""
+"""Locates the large values that were left out of Change objects. Maps ``id(change)`` to the blob
+keys of the new and the old value, with b"" for a value that was not left out."""
 
 
 class ChangeSummary(NamedTuple):
@@ -300,7 +301,9 @@ def summaries_after(
 
 
 def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
-    size = 0  # Counted on top of ``journal.work``, because decoding will read the records again.
+    # The bytes that decoding the row would add to ``journal.work``. They count although this loop
+    # reads them already, because decoding reads the records again.
+    size = 0
     for packed in journal.records(row):
         size += len(packed)
         if row.spilled:
@@ -411,7 +414,7 @@ def history_of(
 def page_start(
     new_journal: Callable[[], JournalReader], path: str, head: int, before: int
 ) -> Generator[None, None, int]:
-    """Find a ``before`` for which ``history_of`` gives the same result without a search.
+    """Return an equivalent ``before`` that spares ``history_of`` the search for its first item.
 
     This is the oldest revision at or after ``before`` that changed the path, or else ``before``
     itself. The search pauses after every SEARCHED_BYTES, and entries may be applied meanwhile.

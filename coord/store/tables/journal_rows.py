@@ -205,9 +205,10 @@ def count_changes(packed: bytes, most: int) -> int:
 
 
 def search_pattern(path: bytes) -> bytes:
-    """Bytes that every record of the znode contains. The length in front of a path keeps those of
-    its descendants from matching."""
-    # Only the end of a long path is used, as ``find`` would take milliseconds to prepare for it.
+    """A byte string that every record of the znode contains. It includes the path's length, so that
+    the records of descendants, whose paths begin with this path, do not match."""
+    # Only the end of a long path is used, because ``bytes.find`` takes milliseconds to preprocess a
+    # very long pattern.
     return (
         path[-_PATTERN_BYTES_MAX:]
         if len(path) > _PATTERN_BYTES_MAX

@@ -135,7 +135,8 @@ def _check_logins(history: History, replay: Replay) -> Iterator[str]:
 
 
 def _check_identities(history: History, replay: Replay) -> Iterator[str]:
-    """A resent write may be logged with the login of any connection on which it was sent."""
+    """Check that each write was logged with the identities that its client had proven. A resent
+    write may be logged with the login of any connection on which it was sent."""
     for op in history.ops:
         answer = replay.answers.get(op.revision)
         has_identities = op.logins and op.is_write and op.kind != "close"

@@ -198,7 +198,8 @@ class SimTransport:
         if old is not None:
             old.end.close()
         self._incoming[int(hello.node_id)] = link
-        # Report the link later, so that no message of this node overtakes the hello below.
+        # Report the link later, so that this node sends no message before the hello that is
+        # returned below.
         self._process.call_soon(lambda: self._report_up(link))
         return replace(self.own, to=hello.node_id)
 
@@ -260,8 +261,8 @@ class SimTransport:
             self._handler.on_messages(link.hello.node_id, link.hello.incarnation, messages)
 
     def ended(self, link: PeerStream) -> None:
-        """Handle the end of a stream. The link is lost unless the stream in the other direction is
-        still open to the same peer process."""
+        """Handle the end of a stream. Report the peer as lost, unless the stream in the other
+        direction is still open to the same peer process."""
         self._before_input()
         peer = link.hello.node_id
         if not self._forget(link) or self._handler is None:

@@ -62,7 +62,7 @@ def _full(strike: Strike) -> None:
     def empty() -> None:
         member.disk.free_bytes = FREE_BYTES
 
-    # The server measures its free space only now and then, so make it measure now.
+    # The server measures its free space only periodically, so force a measurement.
     member.store.space.look()
     member.reached("full disk refused writes")
     strike.later(empty)
@@ -77,7 +77,8 @@ def _tree_error(strike: Strike) -> None:
     error = StorageError("tree: Input/output error")
     member.disk.fail_tree(error)
     member.disk.snapshot_error = error
-    # The server exits if it has recorded a snapshot in its log but cannot install the tree.
+    # Allow the server to exit, as it does if it has recorded a received snapshot in its log and
+    # then cannot install the snapshot's tree.
     member.may_give_up = True
 
     def mend() -> None:

@@ -28,7 +28,8 @@ from coord.model.limits import ACL_ENTRIES_MAX
 from coord.model.networks import is_network
 
 USER_BYTES_MAX: Final = 512
-"""Limited because a connection's identities are stored in each of its writes."""
+"""The longest user name. It is limited because every write that a client sends is logged with the
+client's identities."""
 
 
 def digest_of(credential: str, algorithm: str = "sha1") -> str:
@@ -75,8 +76,8 @@ def resolve_acl_in_steps(
     Duplicates are removed, and ``auth`` entries are replaced by the client's identities. For a
     ZooKeeper client, duplicates that this replacement produces are kept, as in ZooKeeper.
 
-    For an invalid ACL the result is an error message. It is stored in the operation's ``acl``
-    field, and apply refuses the operation with it.
+    For an invalid ACL the result is an error message. The caller stores the message in the
+    operation's ``acl`` field, and apply then refuses the operation with that message.
     """
     if acl == OPEN:
         return OPEN

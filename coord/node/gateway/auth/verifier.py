@@ -61,7 +61,7 @@ class Verifier:
         is_cut_off: Callable[[], bool],
     ) -> None:
         self.outcomes: Counter[str] = Counter()
-        """Credential checks by "ok", "failed" and "throttled"."""
+        """The number of credential checks with each outcome: "ok", "failed" or "throttled"."""
         self._store = context.store
         self._settings = context.settings
         self._clock = context.clock
@@ -101,8 +101,8 @@ class Verifier:
         return ((X509, subject), *(login(name, "certificate") if name else ()))
 
     def sasl(self, address: str, name: str, check: Callable[[bytes], bool]) -> tuple[bytes, Proven]:
-        """Return the user's secret that passes ``check``, and the identities that it proves. Raises
-        AuthFailedError, OverloadedError."""
+        """Check a SASL login. Return the first of the user's stored SASL secrets that passes
+        ``check``, and the identities that it proves. Raises AuthFailedError, OverloadedError."""
         source, user, name = source_of(address), self.accounts().users.get(name), name[:256]
         try:
             self._throttle.check(source, name, self._clock.monotonic_ms())
@@ -151,10 +151,10 @@ class Verifier:
                 conclude(OverloadedError("this server is catching up with the leader; try again"))
 
         def checked(step: kerberos.Step | CoordError) -> None:
-            # Whether a user may use Kerberos is not checked again when its writes are applied. A
-            # lagging server must therefore catch up before it admits a principal, and not only
-            # before it refuses one. A server without a quorum cannot catch up, but must still serve
-            # `coord status` and read-only sessions.
+            # Apply does not check whether a user may log in with Kerberos, so this check must use
+            # current accounts. A lagging server therefore catches up before it admits a principal,
+            # and not only before it refuses one. A server without a quorum cannot catch up. It
+            # decides at once, because it must still serve `coord status` and read-only sessions.
             if isinstance(step, CoordError) or step.token is not None or self._is_cut_off():
                 conclude(step)
             else:
@@ -188,8 +188,8 @@ class Verifier:
             if self._settings.kerberos_require_account:
                 return f"{name} is not a user, and auth.kerberos_require_account is set"
         elif not accounts.allows_kerberos(name):
-            # Admitting the principal without the user's roles would be unsafe too, because ACLs
-            # that name the user would match it.
+            # Refuse the principal instead of admitting it without the user's roles, because it
+            # would still match the ACLs that name the user.
             return (
                 f"Kerberos is not enabled for user {name}, who has a password. If the principal is"
                 f" that user's, run `coord user update {shlex.quote(name)} --kerberos`"
@@ -247,8 +247,8 @@ class Verifier:
         self._rounds.wait(partial(self._continue, decide))
 
     def _token(self, attempt: _Attempt) -> Proven | None:
-        """Check a token. Tokens cannot be guessed, so there is no throttling. None means that
-        ``_reject`` completes the attempt."""
+        """Check a token. Tokens cannot be guessed, so there is no throttling. Returns None for an
+        unknown token, and leaves it to ``_reject`` to complete the attempt."""
         accounts, secret = self.accounts(), attempt.request.credential
         key = passwords.token_id(secret)
         token = accounts.tokens.get(key)

@@ -27,7 +27,8 @@ class Outbox:
         self._events.append((revision, frame))
 
     def add_result(self, revision: int, frame: bytes) -> None:
-        """Like ``add_at``, but avoid the cost of sorting if there are no events."""
+        """Add a write result. If no events are queued, the result needs no sorting by revision and
+        is added as an ordinary frame."""
         if self._events:
             self._events.append((revision, frame))
         else:

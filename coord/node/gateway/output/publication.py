@@ -57,7 +57,8 @@ class Publication:
         """Encoded one-shot events by position, for the native and the ZooKeeper protocol."""
 
     def weigh(self, start: int, end: int) -> None:
-        """Account for ``events[start:end]`` in ``size`` and ``has_long_acl``."""
+        """Add the memory of ``events[start:end]`` to ``size``, and set ``has_long_acl`` if one of
+        these events has a long ACL."""
         for event in self.events[start:end]:
             it = event.change
             values = len(it.data or b"") + len(it.prev_data or b"")
@@ -79,8 +80,9 @@ class Publication:
         return self._acl_loader.load(packed or b"")
 
     def keep_values(self, heard: Heard) -> None:
-        """Read and keep the znodes' previous values that the streams in ``heard`` need. The batch
-        is already older than the retained history, so they cannot be read later."""
+        """Read and keep the znodes' previous values that the streams in ``heard`` need. Call this
+        if history no longer retains the batch's first revision, because the values may then be gone
+        by the time that the events are sent."""
         for stream, feed in heard:
             if stream is not None and stream.with_values:
                 for position in feed:
@@ -138,7 +140,7 @@ class Publication:
 
 
 class _OldValues:
-    """Reads the large old values that apply left out of a batch's changes."""
+    """Reads znodes' previous values that were too large to be included in a batch's changes."""
 
     def __init__(
         self,

@@ -38,7 +38,7 @@ fits if each has at most 480 bytes."""
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
 LISTING_BYTES_KEPT: Final = 32 * MIB
-"""The memory limit for recently used lists, not counting the newest."""
+"""The memory limit for recently used lists. The newest list does not count towards it."""
 _STR_BYTES: Final = 60
 """The memory overhead of each name."""
 _CREATED: Final = int(ChangeKind.CREATED)
@@ -46,7 +46,8 @@ _DELETED: Final = int(ChangeKind.DELETED)
 
 
 class _Chunk:
-    """Consecutive names with their encodings for both protocols. Encoding per reply is too slow."""
+    """Consecutive names with their encodings for both protocols. The encodings are cached, because
+    encoding the names again for every reply would be too slow."""
 
     __slots__ = ("_native", "names", "packed")
 
@@ -173,7 +174,7 @@ class Listing:
 class Found:
     """The znodes that a job has found so far, kept current between its steps.
 
-    Deleted znodes are removed. With ``parent``, its new children are added.
+    Deleted znodes are removed. If ``parent`` is given, its newly created children are added.
     """
 
     def __init__(self, parent: str | None) -> None:
@@ -181,7 +182,7 @@ class Found:
         self._parent = parent
 
     def update(self, changes: list[Change]) -> None:
-        """Merge applied changes."""
+        """Update ``paths`` with the creates and deletes of an applied batch."""
         for change in changes:
             if change.kind == _DELETED:
                 self.paths.discard(change.path)
@@ -195,7 +196,8 @@ class Listings:
     def __init__(self) -> None:
         self._reader: TreeReader | None = None
         self._live: WeakValueDictionary[tuple[str, str], Listing] = WeakValueDictionary()
-        """By path and ``after``. A request keeps its list alive by referring to it."""
+        """The lists in memory, by (path, ``after``). The references are weak, so a list stays only
+        while a request or ``_kept`` refers to it."""
         self._kept: dict[Listing, bool] = {}
         """Recently used lists, newest last, each with whether it was used since the last
         ``expire``."""
@@ -248,8 +250,8 @@ class Listings:
             self._reader = None
 
     def _follow(self, reader: TreeReader) -> None:
-        """Drop all lists if a snapshot was installed, which replaces the reader without a call of
-        ``update``."""
+        """Drop all lists if the reader has changed. Installing a snapshot replaces the reader
+        without calling ``update``, so the lists would be out of date."""
         if reader is not self._reader:
             self._reader = reader
             self._live.clear()

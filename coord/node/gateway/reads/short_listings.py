@@ -19,7 +19,7 @@ CACHE_BYTES_MAX: Final = 8 * MIB
 LIST_BYTES_MAX: Final = 256 * KIB
 _ENTRY_BYTES: Final = 400
 _NAME_BYTES: Final = 60
-"""Object overhead of an entry and of each name."""
+"""The memory overhead of each name in a cached list. _ENTRY_BYTES is that of the list itself."""
 
 
 class ShortListing:

@@ -147,8 +147,9 @@ class CatchUp:
                         # would never catch up with a client that keeps writing.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
-                    # Raise CompactedError if history has dropped the event during a pause. The ACL
-                    # of a deleted znode could then be lost, and would count as open.
+                    # This call raises CompactedError if history dropped the event during a pause. A
+                    # deleted znode's ACL could then be missing, and would be taken for the open
+                    # ACL.
                     self._reader_for(event)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
@@ -199,7 +200,8 @@ class CatchUp:
 def _parts(
     events: list[WatchEvent], *, with_values: bool
 ) -> Iterator[tuple[list[WatchEvent], bool]]:
-    """Yield each part, and whether it ends its revision. A long revision is split as it is sent."""
+    """Split the events into parts, and yield each part with whether it is the last of its revision.
+    Parts are made lazily, so a revision with many events is not split all at once."""
     for at in range(0, len(events), PART_EVENTS_MAX):
         end = at + PART_EVENTS_MAX
         for revision, of_revision in groupby(events[at:end], lambda event: event.revision):

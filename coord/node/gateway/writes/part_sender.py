@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
 
 PARTS_AHEAD: Final = 2
-"""The most entries of one write that may be sent and not yet applied. Two keep the network and
-disks busy."""
+"""The most entries of one write that may be sent and not yet applied. Two entries are enough to
+keep the network and disks busy."""
 
 
 @dataclass(slots=True)
@@ -32,7 +32,7 @@ class _Write:
 class PartSender:
     """The writes of one gateway that have entries left to send.
 
-    Invariant: such a write is the last that its connection has in flight.
+    Invariant: a connection has no later write in flight while one of its writes is listed here.
     """
 
     def __init__(self, forwarder: Forwarder) -> None:
@@ -48,7 +48,7 @@ class PartSender:
             self._send(conn, PARTS_AHEAD)
 
     def on_applied(self, parts: list[tuple[int, int, int, int]]) -> None:
-        """Send one more entry for each part that has been applied."""
+        """For each applied part of a large write, send the write's next log entry."""
         for session, generation, seq, number in parts:
             for conn, write in list(self._writes.items()):
                 if (conn.session, conn.generation, write.seq) == (session, generation, seq):
@@ -56,7 +56,8 @@ class PartSender:
                     self._send(conn, number + 1 + PARTS_AHEAD)
 
     def finish(self, conn: Connection) -> None:
-        """Send the rest at once, because the connection has ended or its session is closing."""
+        """Send all remaining entries of the connection's large write at once, because the
+        connection has ended or its session is closing."""
         if conn in self._writes:
             self._send(conn, commands.entry_count(self._writes[conn].command))
 

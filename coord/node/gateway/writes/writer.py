@@ -60,7 +60,7 @@ class Writer:
     # --- proposing ------------------------------------------------------------------------------
 
     def submit(self, conn: Connection, xid: int, request: Any, seq: int, acked: int) -> None:
-        """Take the connection's next request, one of WRITES."""
+        """Handle the connection's next request, whose type must be one of WRITES."""
         if seq != conn.next_seq or conn.phase is not Phase.ATTACHED:
             if not conn.is_zookeeper:
                 self._out_of_order(conn, xid, seq)
@@ -105,7 +105,7 @@ class Writer:
 
     def serve(self, conn: Connection, xid: int, write: DeferredWrite) -> None:
         """Encode a write that was deferred until this server had caught up with the leader. The
-        write stays first in its connection's queue meanwhile."""
+        write stays first in its connection's queue while it is being encoded."""
         conn.wait_first(Waiting(xid, write, 0, 0, 0))
         self._jobs.start(conn, xid, write.request, self._encode(conn, xid, write))
 
@@ -120,7 +120,8 @@ class Writer:
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
         """Propose the connection's next write, or refuse it, or queue it for the window."""
         if is_its_turn and command.source is not None and command.revision < self._acl_revision:
-            # An ACL changed while the write waited for the window, so it is encoded again.
+            # An ACL changed while the write waited for room in the write window. The command may
+            # depend on that ACL, so queue the original request to be encoded again.
             conn.wait_first(Waiting(xid, command.source, 0, 0, 0))
             return
         refusal = self._window.refusal(conn, command)
@@ -160,7 +161,8 @@ class Writer:
             self._replies.put(conn, result_frame(self._tree.reader, conn, xid, *answer))
 
     def _refuse_in_order(self, conn: Connection, xid: int, error: CoordError) -> None:
-        """Refuse a write after the replies to earlier writes, and before all queued requests."""
+        """Refuse a write. The error is sent after the replies to earlier writes, and before any
+        request that is still queued is served."""
         if conn.in_flight:
             conn.wait_first(Waiting(xid, error, 0, 0, 0))
         else:
@@ -169,7 +171,7 @@ class Writer:
     def unapplied(self) -> Iterator[bytes]:
         """Yield the commands that must be resent to a new leader, in order for each session."""
         if not self._window.writes_in_flight:
-            # An idle server calls this several times a second, and may have many connections.
+            # Skip the scan of all connections, as an idle server calls this several times a second.
             return
         for conn in self._attached.values():
             for seq, _, command, _ in conn.in_flight:
@@ -179,7 +181,7 @@ class Writer:
     # --- results and lost connections -----------------------------------------------------------
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Send the next log entries of large writes, and note whether an ACL has changed."""
+        """Let large writes send their next entries, and record whether the batch changed an ACL."""
         if batch.parts:
             self._parts.on_applied(batch.parts)
         if _ACL in [change.kind for change in batch.changes]:
@@ -193,8 +195,9 @@ class Writer:
         if not in_flight or applied.generation != conn.generation:
             return False
         if applied.code == _GAP:
-            # An earlier write was reordered or lost before it reached the leader. The forwarder's
-            # progress check does not detect this while other sessions' writes are being applied.
+            # An earlier write of this session was reordered or lost before it reached the leader.
+            # The forwarder would not resend it unprompted, because it treats other sessions'
+            # applied writes as progress.
             self._forwarder.resend_later()
             return False
         if in_flight[0][0] != applied.seq:
@@ -227,8 +230,9 @@ class Writer:
         """Propose the queued writes of a closed connection.
 
         A client may send its last writes and a close, and disconnect without waiting for replies.
-        To keep session order, this stops at a write that must wait, at a login, which would change
-        the identity of later writes, and at a request that ends the connection.
+        To keep session order, this method stops at the first write that must wait, the first
+        request that ends the connection, or the first login. A login would change the identity of
+        the writes after it.
         """
         waiting = tuple(conn.waiting)
         conn.drop_waiting()
