@@ -106,7 +106,7 @@ class NodeAccess:
         return self._node.raft.membership.members
 
     def waiting_to_join(self) -> Sequence[Member]:
-        """Connected servers that could be added."""
+        """The connected servers that could be added to the membership."""
         return self._node.membership_manager.candidates
 
     def is_linked(self, peer: NodeId) -> bool:
@@ -153,8 +153,9 @@ class NodeAccess:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Return a ``before`` that selects the same page, but lets ``history`` find it quickly. The
-        search for that value yields to the event loop."""
+        """Return a value to pass to ``history`` in place of ``before``. It selects the same page,
+        but saves ``history`` a search. This method does that search and yields to the event
+        loop."""
         return self._node.admin.history_start(path, before, who)
 
     def history(

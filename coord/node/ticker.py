@@ -54,7 +54,7 @@ class Ticker:
         self._seen_ms = 0
         """When the loop was last known to run. Invariant: never decreases."""
         self._due_ms = 0
-        """The time of the first tick that has not been counted."""
+        """The time of the next tick that has been neither delivered nor dropped."""
         self._timer_ms = 0
         """The time of the tick for which the timer is set."""
         self._slept = 0
@@ -76,7 +76,8 @@ class Ticker:
             self._timer = None
 
     def rouse(self) -> None:
-        """Input may have brought a deadline closer: do not sleep through the next two ticks."""
+        """Make the timer expire on each of the next two ticks. Call this after input, which may
+        have brought a deadline closer."""
         self.is_roused = True
         if self._timer is not None and self._due_ms < self._timer_ms:
             next_ms = self._due_ms + self._ticks_until(self._clock.monotonic_ms()) * TICK_MS
@@ -85,7 +86,8 @@ class Ticker:
                 self._schedule(next_ms)
 
     def check(self) -> None:
-        """Report a stall, or else the ticks that the timer has slept through so far."""
+        """Call ``on_stall`` if the event loop has stalled. Otherwise deliver the ticks that the
+        timer has slept through so far."""
         now_ms = self._clock.monotonic_ms()
         gap_ms = now_ms - self._seen_ms
         self._seen_ms = now_ms
@@ -108,7 +110,8 @@ class Ticker:
     def _fire(self) -> None:
         self.check()
         late_ms = self._seen_ms - self._timer_ms
-        if late_ms < 0:  # The loop uses another clock, so its timer can fire early.
+        # The event loop's timers do not use ``_clock``, so by that clock they can fire early.
+        if late_ms < 0:
             self._schedule(self._timer_ms)
             return
         if ticks := self._ticks_until(self._seen_ms):

@@ -32,7 +32,7 @@ class Forwarded:
     def __init__(self, read_ids: list[int], since: int) -> None:
         self.read_ids = read_ids
         self.since = since
-        """Tick at which its oldest read was first sent."""
+        """The tick at which the batch's oldest read was first sent to the leader."""
 
 
 class Reads:

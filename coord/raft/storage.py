@@ -23,15 +23,18 @@ class Storage(Protocol):
         ...
 
     def first_index(self) -> Index:
-        """The first index that ``slices`` can return. For an empty log, the marker's index + 1."""
+        """The first index that ``slices`` can return. For an empty log, the index after the
+        compaction marker."""
         ...
 
     def last_index(self) -> Index:
-        """The last durable index. For an empty log, the marker's index, or 0 without a marker."""
+        """The last durable index. For an empty log, the compaction marker's index, or 0 if there is
+        no marker."""
         ...
 
     def term(self, index: Index) -> Term | None:
-        """The term of an entry or of the marker, or None if compacted or beyond the end."""
+        """The term of the entry or compaction marker at ``index``, or None if the index is before
+        the marker or beyond the end of the log."""
         ...
 
     def slices(self, first: Index, last: Index, max_bytes: int) -> list[LogSlice]:

@@ -173,7 +173,8 @@ class Holder:
                 await hold.release(PATIENCE_S)
         if self._stream.random() < 0.2:
             with contextlib.suppress(CoordError):
-                await self._guarded(client, hold, holding)  # A late write, as after a pause.
+                # Write after the hold has ended, as a client that was paused might.
+                await self._guarded(client, hold, holding)
 
     async def _work(self, client: Client, hold: Hold, holding: Holding) -> None:
         for _ in range(self._stream.randrange(1, 8)):

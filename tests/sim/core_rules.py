@@ -46,7 +46,8 @@ class _Seen:
         self.heard = (Term(0), 0)
         """The term and the arrival tick of the latest message from a leader."""
         self.refuses: tuple[NodeId, int] | None = None
-        """A candidate that must be refused, and the number of votes already queued for it."""
+        """A candidate whose request the node must refuse, and the number of responses granting it a
+        vote that were queued before that request arrived."""
         self.note(raft)
 
     def is_like(self, raft: Raft) -> bool:

@@ -83,7 +83,8 @@ class Member:
         self.version = cluster.plan.level
         """The feature level of the version installed on the machine."""
         self.digest: LiveDigest
-        """The independent digest of the state machine that ``watch_machine`` saw last."""
+        """The simulator's own computation of the state digest, for the state machine that
+        ``watch_machine`` wrapped last."""
         self.may_give_up = False
         """Whether a disk error was injected since the server started, which allows it to exit."""
         self.gave_up: Callable[[], None] = lambda: None

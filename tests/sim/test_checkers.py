@@ -247,7 +247,8 @@ def test_an_answer_that_was_forgotten_is_named() -> None:
 
 
 def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
-    """Check this answer to a query about a session that made two writes and then expired."""
+    """Run the checker on a history in which a session made two writes and expired, and a query
+    about its write ``seq`` was then answered with ``outcome`` and ``revision``."""
     made = Handmade()
     session = made.open_session()
     made.create("/r", b"0")
@@ -262,7 +263,8 @@ def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
     [("applied", 2, 3), ("not applied", 3, 0), ("unknown", 2, 0), ("not yet", 2, 0)],
 )
 def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> None:
-    """A query about a write may give its true outcome or leave the outcome open."""
+    """The checker accepts an answer about a write that gives its true outcome or leaves the outcome
+    open."""
     assert _asked_after(outcome, seq, revision) == []
 
 

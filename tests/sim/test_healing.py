@@ -1,4 +1,5 @@
-"""Tests of the choice of the majority that is healed first, which must be able to work alone."""
+"""Tests of the end of a simulation, where faults are first removed from only a majority of the
+servers. That majority must be able to make progress alone."""
 
 from __future__ import annotations
 
@@ -18,8 +19,8 @@ def _cluster(nodes: int, core: int) -> Cluster:
 
 
 def test_a_bare_majority_will_do() -> None:
-    """If no server has lost data, ``choose_core`` picks a bare majority to heal first.
-    ``Plan.core`` decides which one."""
+    """If no server has lost data, ``choose_core`` picks a bare majority to heal first. The seed
+    ``Plan.core`` decides which servers are in it."""
     cores = set()
     for number in range(8):
         cluster = _cluster(3, number)

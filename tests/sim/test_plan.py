@@ -83,8 +83,8 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
 
 
 def test_what_few_runs_have_changes_nothing_else() -> None:
-    """The extra programs and faults of some plans are added to the seed's usual plan, whose own
-    programs stay the same."""
+    """Where ``draw_at_level_1`` differs from ``draw_usual`` for a seed, it only adds programs from
+    MORE_PROGRAMS and faults of certain kinds."""
     more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
@@ -112,7 +112,8 @@ def test_most_plans_test_the_current_level() -> None:
 
 
 def test_most_clients_wait_until_they_can_have_been_served() -> None:
-    """A few plans, but under a fifth, have clients that may leave a server before it can reply."""
+    """In some plans, but under a fifth, clients time out so soon that they may leave a server
+    before it can reply."""
     plans = [draw(seed) for seed in SEEDS]
     hasty = [
         plan

@@ -61,7 +61,8 @@ def _subscribed(made: Handmade) -> Subscription:
 
 
 def test_what_a_correct_service_tells_passes() -> None:
-    """Correct events pass on the wire and through the library, whole or in parts."""
+    """The checker accepts correct events, both as wire messages and as the client library delivers
+    them, and whether or not a revision is split into parts."""
     made = _log()
     items = _told(made).items
     _subscribed(made)
@@ -87,7 +88,8 @@ def test_a_stream_without_values_hears_no_values() -> None:
 
 
 def test_what_a_client_has_ended_may_still_tell() -> None:
-    """Messages that arrive after an unwatch pass, and an ended stream needs no further events."""
+    """The checker accepts messages that arrive after an unwatch, and expects no further events on a
+    stream that has ended."""
     made = _log()
     items = _told(made).items
     items[4:5] = [Asked(STREAM, "unwatch")]
@@ -263,7 +265,8 @@ def test_a_false_subscription_is_named(spoil: Callable[[Subscription], None], ru
 
 
 def _compacted_after_4(told: Subscription, made: Handmade) -> None:
-    """Make the resume after revision 4 fail as compacted, with a read at 6 as the next reply."""
+    """Alter the history so that resuming the watch after revision 4 fails as compacted. The client
+    never gets the event of revision 5, and its next read is at revision 6."""
     transcript = Transcript("c1")
     transcript.items += [Asked(7, "watch", "/t", RECURSIVE, values=True, since=4)]
     transcript.items += [Replied(7, watches.COMPACTED, 6)]
@@ -273,7 +276,8 @@ def _compacted_after_4(told: Subscription, made: Handmade) -> None:
 
 
 def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None:
-    """A read may show a change without its event only if the resume was refused as compacted."""
+    """The checker accepts a read that shows a change before its event only if resuming the watch
+    was refused because the revision was compacted."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -294,7 +298,8 @@ def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
 
 
 def test_a_compaction_excuses_nothing_that_was_told_before_it() -> None:
-    """Compaction after revision 4 does not excuse a read that precedes the event of revision 4."""
+    """If resuming after revision 4 fails as compacted, the checker still reports a read that showed
+    revision 4 before its event was delivered."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)

@@ -91,7 +91,8 @@ HISTORY_ROWS_AT_ONCE: Final = 500
 """The history rows that are handled before yielding to the event loop. A page can be far longer,
 because it includes all changes that one transaction made to the znode."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
-"""The bytes of large transactions that one page searches for the znode's changes."""
+"""A page of history ends once this many bytes of large transactions have been read in search of the
+znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
 """The bytes of values on one page. The page ends with the revision that exceeds this."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
@@ -176,7 +177,7 @@ class Admin:
             self.call(conn, xid, request)
 
     def on_account_change(self, applied: Applied) -> None:
-        """Answer the request for an applied change of the accounts."""
+        """Answer the request that proposed this change of the accounts, which has been applied."""
         self.accounts.on_applied(applied)
 
     def call(self, conn: Connection, xid: int, request: rq.Admin) -> None:
@@ -226,7 +227,8 @@ class Admin:
                 return
             request = request._replace(arguments={**arguments, "before": before})
             if len(path) > REMEMBERED_MAX:
-                yield  # The search was slow, as each change stores this long path twice.
+                # Each change stores the path twice, so a long path makes the search above slow.
+                yield
         if conn.needs_login or request.op not in self._stepped:
             self.call(conn, xid, request)
             return
@@ -248,7 +250,8 @@ class Admin:
         try:
             if not is_current:
                 raise NotLeaderError("this server cannot confirm the user's roles; try again")
-            if conn.is_served:  # Otherwise its credential may have been revoked meanwhile.
+            # Skip a closing connection, because its credential may have been revoked meanwhile.
+            if conn.is_served:
                 self._require_operator(conn)
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
         except CoordError as error:
@@ -488,11 +491,11 @@ class Admin:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Return a value for ``before`` that selects the same page but lets ``history`` find it
-        quickly.
+        """Return a value to pass to ``history`` in place of ``before``. It selects the same page,
+        but saves ``history`` a search.
 
-        Nothing is searched for a client that may not read the znode. Raises BadArgumentsError,
-        NoAuthError.
+        For a client that may not read the znode, ``before`` is returned as is. Raises
+        BadArgumentsError, NoAuthError.
         """
         authorization.require_role(path, READ, who)
         yield from self.reader.load_last_acl(path)
@@ -528,9 +531,9 @@ class Admin:
             if today is None:
                 return [], 0
             raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        # The password hashes in an old ACL are shown only if both that ACL and the latest one give
-        # ADMIN, as in ``visible_acl``. The latest is checked before the next ``yield``, during
-        # which the tree can change. Only history is read after that.
+        # The password hashes in an old ACL are shown only if both that ACL and the latest one grant
+        # ADMIN, as in ``visible_acl``. The latest ACL is checked now, because the tree can change
+        # during the next ``yield``. The rest of this method reads only history.
         is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
         head = self.reader.last_revision(path)
         past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
@@ -646,7 +649,7 @@ class Admin:
             if count % SESSIONS_AT_ONCE == 0:
                 yield
             row = self._store.machine.sessions.get(session)
-            if row is None:  # The session ended during a pause.
+            if row is None:  # The session ended while this generator was suspended.
                 continue
             room -= row.ephemerals
             if page and room < 0:
@@ -667,8 +670,9 @@ def _checking_arguments(op: int) -> Iterator[None]:
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
-    """Return ``field``, the first field of a reply. If the znode ``states`` in it have many ACL
-    entries and writer identities, encode it here, yielding to the event loop meanwhile."""
+    """Return ``field``, the first field of a reply, which contains the znode ``states``. If those
+    have many ACL entries and writer identities, return it already encoded, yielding to the event
+    loop during the encoding."""
     counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
     if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
         return (yield from packed_in_steps(field))
@@ -684,9 +688,9 @@ def _page(
 ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
     """Return a page of rows, and the ``before`` of the next page or 0 at the end.
 
-    All changes that one revision made to the path are on one page. ACLs stay encoded. The ids in
-    long ones do not count towards the page's size here, so ``Admin.history`` counts them and may
-    shorten the page.
+    All changes that one revision made to the path are on one page. ACLs stay encoded, so the
+    identities in long ACLs do not count towards the page's size here. ``Admin.history`` counts them
+    later and may shorten the page.
     """
     rows: list[dict[str, Any]] = []
     size = acl_bytes = 0

@@ -145,7 +145,8 @@ class ApplyContext:
         self.others(name).store(key, None)
 
     def require_level(self, level: int) -> None:
-        """Make releases below this feature level refuse the tree."""
+        """Raise the tree's format, so that releases without this feature level refuse to open
+        it."""
         self.format = max(self.format, min(level, NEWEST_FORMAT))
 
     def enter(self, index: int, wall_ms: int, log_ms: int, session: int, who: Any) -> None:

@@ -78,10 +78,11 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
             _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(ctx, *arguments)
-        # The next two commands also serve as barriers (``commands.level_barrier``): one is logged
-        # before a raise of the feature level, and an older release stops at the unknown kind. That
-        # release would not replay the barrier if it opened a tree stored after it, so the tree's
-        # format is raised here already, which makes the release refuse the tree.
+        # The next two commands also serve as barriers (``commands.level_barrier``). A barrier is
+        # logged before the feature level is raised, so that an older release stops at the unknown
+        # kind of entry. That release would miss the barrier if it opened a tree that had already
+        # applied it. Applying the barrier therefore raises the tree's format, which makes the older
+        # release refuse the tree.
         case commands.DROP_HISTORY:
             ctx.require_level(HISTORY_DROP_LEVEL)
             yield from drop_history(ctx, *arguments)

@@ -25,8 +25,8 @@ from coord.store.tables.sessions import session_key
 
 _CHECKPOINT_MASK: Final = SESSION_FOLD_ENTRIES - 1
 _FORGOTTEN_MAX: Final = 1_000
-"""The most records of ended sessions that are deleted at the end of one block. This keeps up with
-the 64 sessions that a block of closes and expiries can end."""
+"""The most records of ended sessions that are deleted at the end of one block. Deletion keeps up,
+because a block of closes and expiries can end only 64 sessions."""
 EARLY_TRIM_LEVEL: Final = 2
 """From this feature level, history that is an eighth over its size limit is trimmed at the end of
 the current block, without waiting for the next regular session checkpoint."""
@@ -41,7 +41,7 @@ def last_checkpoint(index: int) -> int:
 
 
 def floor_of(first_block: int) -> int:
-    """The history floor: rows of revisions above it are kept."""
+    """The revision above which history is retained, given the oldest retained journal block."""
     return first_block * JOURNAL_BLOCK_ENTRIES
 
 
@@ -64,8 +64,9 @@ def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
     if ctx.first_block < stop:
         # A restart recovers sessions from journal rows, so checkpoint them before rows are dropped.
         yield from _checkpoint_sessions(ctx)
-        # ``end_block`` recomputes ``oldest_ms`` before the next trim. Reading it here could differ
-        # between replicas: the oldest block may be incomplete, and they store it at various times.
+        # ``end_block`` recomputes ``oldest_ms`` before the next trim. Computing it here could give
+        # different results on different replicas, because the oldest block may be incomplete, and
+        # replicas store an incomplete block at different times.
         ctx.oldest_ms = None
     while ctx.first_block < stop:
         yield from _drop_block(ctx)
@@ -161,7 +162,7 @@ def _purge_tombstones(ctx: ApplyContext, before: int, floor: int) -> Steps[None]
 def in_pages(
     ctx: ApplyContext, table: Table, start: bytes, stop: bytes | None
 ) -> Iterator[tuple[bytes, bytes]]:
-    """A scan that stays valid across writes and pauses."""
+    """Scan a key range in pages, so that the caller may write or yield between two records."""
     while page := list(islice(ctx.txn.scan(table, start, stop), 4 * STEP_OPERATIONS)):
         yield from page
         start = page[-1][0] + b"\0"

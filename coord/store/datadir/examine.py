@@ -98,7 +98,8 @@ def _log_end(path: Path) -> LogEnd:
 
 
 def _tree_contents(tree: Finding) -> Contents | None:
-    # A tree that the next start will rebuild, as in a copied directory, is usually readable.
+    # Even a tree that the next start will rebuild, such as one in a copied data directory, is
+    # usually readable. It is verified first, because LMDB can abort on a corrupt file.
     with suppress(CorruptionError):
         if tree.will_rebuild:
             verify_environment_in_child("tree", tree.path)

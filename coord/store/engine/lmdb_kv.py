@@ -278,8 +278,9 @@ class LmdbEnvironment:
     def _not_begun(self, what: str, error: lmdb.Error) -> StorageError:
         """Classify a failure to begin a transaction.
 
-        MapResizedError means that another process has grown the file. A read-only process can see
-        that legitimately. In the file's only writer, it means that the meta page is corrupt.
+        MapResizedError means that another process has grown the file. That is normal for a
+        read-only process. If this process is the file's only writer, nobody else can have grown the
+        file, so the meta page must be corrupt.
         """
         outgrown = isinstance(error, lmdb.MapResizedError) and not self._readonly
         kind = CorruptionError if outgrown or isinstance(error, DAMAGE) else StorageError
@@ -297,7 +298,7 @@ class LmdbEnvironment:
             raise StorageError(f"{self.name}: sync failed: {error}") from error
 
     def used_bytes(self) -> int:
-        """Bytes of all pages in use by tables opened so far."""
+        """The total size in bytes of the pages of the tables that have been opened so far."""
         page = 0
         pages = 0
         self.guard.wait()
@@ -323,7 +324,8 @@ class LmdbEnvironment:
             outcomes.append(outcome_of(lambda: self._copy_to(sink, txn)))
             os.close(sink)
 
-        # Like the reading thread, this one is a daemon. Closing the pipe ends it early.
+        # The copier is a daemon thread, like the thread that reads the copy. If the reader closes
+        # the pipe early, the copier's write fails and it ends.
         copier = Thread(target=work, name="store-copier", daemon=True)
         copier.start()
         try:

@@ -15,7 +15,7 @@ from coord.model.errors import CorruptionError, StorageError
 
 _LIVE_PASSES: Final = 3
 _PAST_THE_END: Final = ("beyond EOF", "unreadable (overflow)")
-"""How the verifier reports a page after the end of the file."""
+"""The phrases in the verifier's messages about a page beyond the end of the file."""
 _SHORTAGES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
 _EXTENT: Final = re.compile(r"(.+) DB: overflow page \d+ header mp_pages (\d+) != \S+=(\d+)")
 _TOTAL: Final = re.compile(r"(.+) DB: walked (\d+) overflow pages, record says (\d+)")

@@ -29,8 +29,8 @@ class Writeback:
 
     def __init__(self, file: Path) -> None:
         self.expected_bytes = 0
-        """The approximate size of the next commit, or 0. It is set for commits that are worth
-        writing back even if the file does not grow."""
+        """The approximate size of the next commit, or 0 if none was announced. Callers announce
+        commits that are worth writing back even if they do not grow the file."""
         self._file = file
         self._lock = Lock()
         self._thread: Thread | None = None

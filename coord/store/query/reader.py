@@ -74,7 +74,8 @@ _NO_CHANGES: Final = BehindTable("nodes", cast("Table", None))
 
 
 class _Pinned(NamedTuple):
-    """The source of records for a reader whose transaction is not a ``LiveView``."""
+    """Wraps the ``get`` of a transaction that is not a ``LiveView``, so that lookups can call
+    ``_source.engine_get`` for every kind of transaction."""
 
     engine_get: Any
 
@@ -178,7 +179,9 @@ class TreeReader:
         if not is_recent and crc32(record[CRC_BYTES:], crc32(key)) != crc:
             verify("nodes", key, record)
         is_other = length != len(raw) or not record.startswith(raw, PATH_AT)
-        if is_other and not is_at(record, raw):  # The first test fails for a WIDE record.
+        # The quick comparison above gives a false mismatch for a WIDE record (one with a very long
+        # path or ACL), so ``is_at`` decides.
+        if is_other and not is_at(record, raw):
             return None
         self.is_restricted = acl_length > 0
         if flags:
@@ -275,7 +278,9 @@ class TreeReader:
             room -= len(record)
             if _shape_of(record, FLAGS_AT)[1] > UNPACED_BYTES_MAX:
                 before, packed = packed, packed_acl_of(record)
-                if len(packed) > KIB or packed != before:  # A short repeated ACL is decoded once.
+                # A short ACL that equals the previous one is decoded only once, so it costs
+                # nothing.
+                if len(packed) > KIB or packed != before:
                     acl_room -= len(packed)
                 if acl_room < 0:
                     return found, True
@@ -338,7 +343,8 @@ class TreeReader:
         Returns an ACL that denies all access if finding or decoding the real one would take long.
         All calls share a budget for such work, which is renewed after each applied batch.
         """
-        if path in self._slow_paths:  # Even reading the record again would be slow.
+        # An earlier call found this path slow. Even reading its record again would take long.
+        if path in self._slow_paths:
             return _NO_ACCESS
         packed = self.packed_acl(path)
         if packed is None:
@@ -403,9 +409,10 @@ class TreeReader:
     ) -> Iterator[Change]:
         """The changes after ``revision`` and up to ``until``, in order.
 
-        Stops at the end of the revision in which ``limit`` changes are reached, unless it is 0.
-        With ``unread``, values that are stored as blobs are left out, and their keys are added to
-        it. The first ``next`` raises CompactedError if ``revision`` is below ``floor``.
+        With a nonzero ``limit``, iteration stops at the end of the revision that reaches that many
+        changes. If ``unread`` is given, values that are stored as blobs are left out, and their
+        keys are added to ``unread``. The first ``next`` raises CompactedError if ``revision`` is
+        below ``floor``.
         """
         return changes_after(self.journal(), revision, limit, unread, until)
 
@@ -415,7 +422,8 @@ class TreeReader:
         return changes_at(self.journal, revision, unread)
 
     def blob(self, key: bytes) -> bytes:
-        """Read a value by its blob key. It must be current, or belong to retained history."""
+        """Read a value by its blob key. The value must be a znode's current one or be in retained
+        history."""
         record = self._unflushed_blob(key)
         if record is not None:
             return record[CRC_BYTES:]
@@ -428,8 +436,8 @@ class TreeReader:
         return cast("BehindTable", self._tables.blobs).committed.records.get(key)
 
     def flushed_blob(self, key: bytes) -> bytes:
-        """Read an old value that the last applied batch left out of its changes. It is read from
-        the tree's file, which still has it even if history has already dropped it."""
+        """Read an old value for which the last applied batch's changes give only the blob key. The
+        value is read from the tree's file, which still has it even if history has dropped it."""
         table: Any = self._tables.blobs
         return self._blob(key, self._source.engine_get(key, None, table.base))
 

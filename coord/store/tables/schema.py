@@ -90,14 +90,15 @@ def seal(key: bytes, body: bytes) -> bytes:
 
 
 def resealed(key: bytes, record: bytes) -> bytes:
-    """A record with its real CRC in place of the placeholder. It is copied only once."""
+    """Return the record with its real CRC in place of NO_CRC, copying the record only once."""
     body = memoryview(record)[CRC_BYTES:]
     return b"".join((_CRC.pack(crc32(body, crc32(key))), body))
 
 
 def unseal(table: str, key: bytes, record: bytes) -> bytes:
     """The body of a record. Raises CorruptionError if the checksum does not match."""
-    body = record[CRC_BYTES:]  # A value can have 16 MiB, so it is copied only once.
+    # A value can be as large as 16 MiB, so this one copy serves both the check and the result.
+    body = record[CRC_BYTES:]
     if not record.startswith(_CRC.pack(crc32(body, crc32(key)))):
         verify(table, key, record)
     return body

@@ -24,9 +24,9 @@ SAMPLES_PER_ADJUSTMENT: Final = 500
 SAMPLES_KEPT: Final = 4_096
 WINDOW_MS_MAX: Final = 10_000
 LINGER_MS: Final = 10_000
-"""Sampling stops this long after the next report was due."""
+"""Sampling stops if ``coord top`` is this late in asking for its next report."""
 REUSE_MS: Final = 100
-"""A report takes milliseconds to compute, so requests that arrive together share one."""
+"""A report is reused for this long, because computing one takes milliseconds."""
 ROWS_MAX: Final = 50
 TEXT_CHARS_MAX: Final = 512
 
@@ -52,7 +52,8 @@ class _Sample(NamedTuple):
 
 
 class Busiest(NamedTuple):
-    """Estimated [reads, writes] during the last ``span_ms``, busiest first."""
+    """The estimated [reads, writes] of each path and each client during the last ``span_ms``,
+    busiest first."""
 
     span_ms: int
     paths: dict[str, list[int]]
@@ -68,17 +69,19 @@ class Sampler:
         self._jitter = jitter
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES_KEPT)
         self._reports: dict[int, tuple[int, Busiest]] = {}
-        """(when it was computed, report) by window."""
+        """For each window length in ms, the time when its latest report was computed and the
+        report."""
         self._since_ms = self._until_ms = 0
         self._stride = 1
         """The mean number of requests per sample."""
         self._weight = 1
-        """The stride with which the next sample was chosen."""
+        """The number of requests that the next sample stands for: ``_stride`` at the time when that
+        sample was chosen."""
         self._skip = 0
         self._seen = self._taken = 0
 
     def report(self, interval_ms: int) -> Busiest:
-        """Report on about the last ``interval_ms``, and keep sampling for another interval."""
+        """Report on roughly the last ``interval_ms``, and keep sampling for another interval."""
         now_ms = self._clock.monotonic_ms()
         if self._traffic.sample is None:
             self._traffic.start_sampling(self._sample)

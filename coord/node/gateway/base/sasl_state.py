@@ -19,7 +19,7 @@ class SaslState:
         self.nonce = b""
         """The nonce of the DIGEST-MD5 challenge that awaits its response."""
         self.user = ""
-        """The name that the last response claimed."""
+        """The user name that the client's last response claimed, for the log and the audit log."""
 
     @property
     def is_unfinished(self) -> bool:

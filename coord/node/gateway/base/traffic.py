@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 LATENCY_BOUNDS_MS: Final[tuple[int, ...]] = (
     0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000,
 )  # fmt: skip
-"""The bucket 0 counts latencies below one millisecond."""
+"""The upper bounds of the latency histogram's buckets. Latencies are whole milliseconds, so the
+bound 0 covers those below one millisecond."""
 SLOW_MS: Final = 500
 """A request that takes longer than this is counted as slow."""
 
@@ -80,7 +81,8 @@ class Traffic:
         self.last_request: type | None = None
         """The type of the request that was sampled in that tick."""
         self.awaited = 0
-        """The value of ``received`` that the timed request had, or 0 if none is being timed."""
+        """The timed request's number among the connection's requests, as counted by ``received``,
+        or 0 if none is being timed."""
         self.timed: type = object
         """The type of the timed request."""
         self.asked_ms = 0

@@ -103,15 +103,16 @@ class Attachments:
         self._writer = writer
         self._random_bytes = random_bytes
         self._pending: dict[bytes, _Pending] = {}
-        """By secret hash (open) or nonce (attach), oldest first."""
+        """The proposed handshakes, oldest first. The key is the hash of the session's secret for an
+        open, and the nonce for an attach."""
         self._keys: dict[Connection, bytes] = {}
         """The key in ``_pending`` of each connection's handshake."""
         self._opening = 0
         """The number of pending handshakes that open a session."""
         self._spent: dict[bytes, int] = {}
         """When each handshake that opens a session was completed or abandoned, by secret hash,
-        oldest first. Its command may have been sent more than once, and any further session that it
-        opens is closed again."""
+        oldest first. The handshake's command may have been sent more than once. ``_opened`` closes
+        any session that such a command opens later."""
         self._behind: dict[Connection, _Behind] = {}
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
@@ -122,8 +123,8 @@ class Attachments:
             )
             return
         if conn.needs_login and not conn.is_zookeeper:
-            # A ZooKeeper client can log in only after its handshake. ``Logins`` ends its session if
-            # it does not.
+            # ZooKeeper clients are exempt, because they can log in only after the handshake.
+            # ``Logins`` ends the session of one that fails to log in.
             self._replies.refuse(conn, xid, NoAuthError(LOGIN_REQUIRED))
             return
         conn.begin_handshake()
@@ -165,7 +166,8 @@ class Attachments:
         applied = self._store.machine.applied_index
         is_made_up = request.session_id >= read_only.LOCAL_SESSION
         seen = request.last_revision if is_made_up else self._revision_needed(request)
-        # A session whose opening is not applied here must not be reported as expired.
+        # If this server has not applied the entry that opened the session, it closes the connection
+        # instead of wrongly reporting the session as expired.
         is_ahead = seen > applied
         if is_ahead or not self._liveness.is_read_only or not read_only.is_content(conn):
             self._replies.close(conn)
@@ -266,7 +268,8 @@ class Attachments:
         conn = self._by_session.get(applied.session)
         if conn is None:
             return
-        # A close that overtook an earlier write of its session gets no reply and is resent.
+        # If a close reached the log before an earlier write of its session, ``answer`` sends no
+        # reply and arranges for the commands to be resent.
         is_answer = applied.kind == commands.CLOSE_SESSION and self._writer.answer(conn, applied)
         if applied.code != OK:
             return
@@ -277,8 +280,8 @@ class Attachments:
             self._replies.end(conn, "expired", str(error))
 
     def _opened(self, applied: Applied) -> None:
-        """Complete the handshake if this server proposed the open, or close the session if the open
-        was repeated or abandoned."""
+        """Handle an applied entry that opens a session. Complete the handshake if it is pending
+        here. If the handshake was already completed or abandoned, close the unwanted session."""
         if applied.code != OK:
             return
         (secret_hash,) = applied.body
@@ -307,7 +310,8 @@ class Attachments:
             self._attach(pending, applied, last_seq)
 
     def _not_attached(self, session: int) -> None:
-        """Fail all pending attaches of a session that had ended when an attach was applied."""
+        """Fail all pending attaches of a session, after an applied attach found that it has
+        ended."""
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._take(key)
             self._forwarder.note_progress()

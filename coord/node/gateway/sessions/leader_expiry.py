@@ -57,16 +57,18 @@ class LeaderExpiry:
         self._rounds = context.rounds
         self._policy = ExpiryPolicy(context.settings.raft.id, context.settings.grace_ms)
         self._scan: set[int] | None = None
-        """The future value of ``_ending``, while a job searches the log for it."""
+        """Collects the next value of ``_ending`` while a job searches the log for expiry
+        entries."""
         self._ending: set[int] = set()
-        """The sessions that unapplied entries of earlier leaders expire."""
+        """The sessions whose expiry an earlier leader logged, in entries that this server had not
+        applied when it searched the log."""
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
         """Batches that are recorded but not acknowledged. Invariant: their rounds never
         decrease."""
         self.has_more = False
-        """Whether overdue or unloaded sessions may remain, so that the next tick must check
-        again."""
+        """Whether the next tick must call ``check`` again, because more sessions may be overdue or
+        the policy has not yet loaded all sessions."""
         self._last_proposed = 0
 
     def on_heartbeats(
@@ -103,8 +105,9 @@ class LeaderExpiry:
         refused = self._policy.record_heartbeats(pairs, now_ms)
         if refused is None:
             return
-        # A session's id is the index of the entry that opens it, which another server may have
-        # applied first. Its timeout starts here only when this server applies that entry.
+        # Do not refuse a session that is unknown only because this server has yet to apply the
+        # entry that opens it, whose index is the session's id. Acknowledging its heartbeat is safe,
+        # because its timeout starts only when this server applies that entry.
         raft = self._driver.raft
         refused = [it for it in refused if not raft.applied_index < it <= raft.last_index]
         if self._ending:

@@ -119,7 +119,8 @@ class Liveness:
         for ping in pings:
             assert isinstance(ping, _Ping)
             self._replies.answer_ping(ping.conn, ping.xid)
-            self._replies.flush()  # The socket write must count against the time slice.
+            # Write to the socket now, so that the scheduler counts that time as part of this step.
+            self._replies.flush()
             yield None
 
     @property

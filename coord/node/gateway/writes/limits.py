@@ -59,7 +59,8 @@ class WriteLimits:
         return not is_old and count * MULTI_OPERATION_BYTES <= self._multi_bytes_max
 
     def depends_on_tree(self, conn: Connection, request: Any) -> bool:
-        """Whether ``checked`` could refuse or alter a write only because this server lags."""
+        """Whether ``checked`` might wrongly refuse or alter this write if this server lags. Such a
+        write must wait until the server has caught up with the leader."""
         is_old = self._store.machine.feature_level < LIMITS_LEVEL
         kind = type(request)
         if not is_old and kind is not rq.Multi:
@@ -131,7 +132,8 @@ class WriteLimits:
         is_default = self._multi_bytes_max == LEVEL_2.txn_history_bytes
         if is_default or self._store.machine.feature_level < LIMITS_LEVEL:
             return multi
-        # The first byte of a short msgpack array holds its length.
+        # The multi is a short msgpack array, whose first byte holds the number of elements.
+        # Increment that number and append the new element.
         return bytes([multi[0] + 1]) + multi[1:] + bytes(msgpack.packb(self._multi_bytes_max))
 
     def _refusal(self, conn: Connection, error: CoordError, marker: str) -> rq.Refuse:
@@ -139,8 +141,9 @@ class WriteLimits:
         return rq.Refuse(error.code, f"{marker}{REFUSED_EARLIER if error.limit else ''}{error}")
 
     def _check_names(self, conn: Connection, path: str) -> None:
-        """Refuse a ZooKeeper client's path with a character above U+FFFF, as ZooKeeper does, unless
-        the znode with that name exists, having been created through another protocol."""
+        """Refuse a ZooKeeper client's path that has a character above U+FFFF, as ZooKeeper does.
+        The path is allowed if the znode with that character in its name already exists, because
+        another protocol can create one."""
         prefix = foreign_prefix(path) if conn.is_zookeeper else ""
         # If the client's roles do not cover the path, an error here would reveal whether the znode
         # exists. Such a write is refused when it is applied.
@@ -149,11 +152,11 @@ class WriteLimits:
             raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
 
     def _check_mode(self, mode: int) -> None:
-        """Refuse the lock waiter mode below its feature level.
+        """Refuse to create a znode in the mode LOCK_WAITER below the feature level of that mode.
 
-        The level is not outdated here even if this server lags. A client learns from its handshake
-        with this server whether the mode is available, so this server has already applied that
-        level.
+        A lagging server does not refuse wrongly. A client learns from its handshake with this
+        server whether the mode is available, so if the client uses the mode, this server has
+        already applied that level.
         """
         if mode == rq.LOCK_WAITER and self._store.machine.feature_level < LOCK_WAITER_LEVEL:
             text = f"mode {mode} requires feature level {LOCK_WAITER_LEVEL}: {HOW_TO_RAISE}"
@@ -167,8 +170,8 @@ class WriteLimits:
             ).at_limit("ephemerals")
 
     def check_size(self, request: Any, size: int) -> None:
-        """Check a write of ``size`` encoded bytes that exceeds the size of one log entry. Raises
-        TooLargeError."""
+        """Raise TooLargeError unless a write that does not fit in one log entry may be split into
+        parts. ``size`` is its encoded size in bytes."""
         if self._store.machine.feature_level < LIMITS_LEVEL:
             text = f"a write of more than {COMMAND_BYTES_MAX} bytes {_UPGRADE}"
             raise TooLargeError(text).at_limit("feature_level")
