@@ -50,8 +50,8 @@ class Priority(IntEnum):
 END_SLICE: Final = 0
 INLINE_MS: Final = 3
 SLICES_MS: Final[tuple[int, ...]] = (2, 3, 1, 3)
-"""The length of each priority's slice. A job without competitors still gets all the time, because
-the loop does not idle between iterations."""
+"""The length of each priority's slice. These do not limit a job's share of an otherwise idle
+server, because the next iteration of the loop starts at once."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -92,14 +92,15 @@ class Scheduler:
         self._request_turn()
 
     def run(self, job: Steps[None], describe: Describe) -> None:
-        """Run a job for as long as there is time, and queue the rest in the background."""
+        """Run a job until the current slice ends, and queue it as BACKGROUND if it is
+        unfinished."""
         while self.has_time():
             if not advance(job):
                 return
         self.add(job, describe)
 
     def start(self, job: Job, describe: Describe, priority: Priority) -> None:
-        """Give a job a slice of its own at once, and queue the rest."""
+        """Run a job at once for one new slice, and queue it if it is unfinished."""
         if not self._may_run(priority):
             self.add(job, describe, priority)
             return
@@ -116,8 +117,9 @@ class Scheduler:
         self.add(self._alone(job), describe, Priority.CONTROL)
 
     def take_over_slice(self) -> None:
-        """Start a background slice for the calling asyncio task. To wait for its turn, the task
-        must first queue a job that wakes it and then yields END_SLICE."""
+        """Start a background slice for the calling asyncio task, which is not itself a job. To take
+        turns with the jobs, the task must first queue a job that wakes the task and then yields
+        END_SLICE."""
         self._deadline_ms = self._stopwatch() + SLICES_MS[Priority.BACKGROUND]
         self._request_turn()
 

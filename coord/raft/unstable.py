@@ -16,7 +16,8 @@ _SLICE_OVERHEAD = 256
 
 
 def size_of(payloads: list[bytes]) -> int:
-    """The approximate memory use of a slice. With the overheads, tiny entries count too."""
+    """The approximate memory use of a slice. It includes a fixed overhead per entry, so that many
+    tiny entries also reach a size limit."""
     return sum(map(len, payloads)) + _ENTRY_OVERHEAD * len(payloads) + _SLICE_OVERHEAD
 
 

@@ -49,7 +49,8 @@ class Limited:
         ]
 
     def next(self) -> Intent:
-        """Set up the quotas, and then work below them, occasionally changing one."""
+        """Return the next write. The first ones create the quotas. Later ones change znodes in the
+        limited subtrees or, occasionally, a quota."""
         if self._first:
             return self._first.pop(0)
         if self._stream.random() < SET_BACK:
@@ -84,7 +85,8 @@ class Limited:
         return self._stream.choice((programs.LINEARIZABLE, programs.SESSION))
 
     def _transaction(self, path: str, value: bytes) -> Intent:
-        """Return a transaction whose last operation often fails, which undoes its creates."""
+        """Return a transaction of two creates and a last operation that often fails, so that the
+        creates are rolled back."""
         last = (delete(self._path()), rq.Check(path, 0), set_data(LIMITED, value))
         return multi(create(path, value), create(self._path()), self._stream.choice(last))
 
@@ -190,5 +192,6 @@ class Asker:
 
 
 def _question(kind: str, about: object) -> Intent:
-    """Return a query for a ZooKeeper client, which uses ``kind``. ``WhoAmI`` is a placeholder."""
+    """Return a query that the simulated ZooKeeper client sends according to ``kind``. An Intent
+    requires a request, so ``WhoAmI`` is passed as a placeholder."""
     return Intent(kind, (about,), rq.WhoAmI())

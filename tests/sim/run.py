@@ -160,7 +160,7 @@ def run_plan(
 
 
 def _seen_by_clients(history: History) -> Counter[str]:
-    """Count the situations that the clients' records show."""
+    """Count how often each of ``SITUATIONS`` occurs in the clients' records."""
     found = Counter(history.reached)
     for transcript in history.transcripts:
         for item in transcript.items:
@@ -218,7 +218,7 @@ def _names_itself(error: Exception) -> bool:
 
 
 def _situations(history: History) -> Counter[str]:
-    """Count the situations that the log and the history show."""
+    """Count how often each of ``SITUATIONS`` occurs in the log and the clients' records."""
     model, found = Model(), Counter[str]()
     for entry in history.log:
         answer = model.apply(entry.index, entry.kind, entry.payload)

@@ -53,7 +53,8 @@ class Shrinker:
         self._known: set[str] = set()
 
     def shrink(self, plan: Plan) -> Plan:
-        """Return the smallest plan found that fails alike. Raises ValueError if ``plan`` passes."""
+        """Return the smallest plan found that has the same failure signature as ``plan``. Raises
+        ValueError if ``plan`` passes."""
         self._best = plan
         self._name = signature(self._run(plan).problems)
         if not self._name:

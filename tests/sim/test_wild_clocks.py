@@ -40,7 +40,8 @@ def _claim(cluster: Cluster) -> None:
 
 @pytest.mark.simulation
 def test_what_needs_clocks_does_not() -> None:
-    """The drift is large enough to break the timing rules when they are checked, and no others."""
+    """The drift is large enough to violate the rules in NEED_CLOCKS if the checkers are told to
+    apply them. It violates no other rule."""
     results = [run_plan(draw_wild(seed), alter=_claim) for seed in SEEDS[:6]]
 
     found = [problem for result in results for problem in result.problems]

@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 MADE_UP: Final = 1 << 62
 """The bit that marks a session id as unreplicated, issued by a server without a quorum."""
 KEEPS: Final = 0.3
-"""The probability that a client reconnects with a MADE_UP id, although no server stores it."""
+"""The probability that a client keeps a MADE_UP session id when it reconnects, although no server
+stores such a session."""
 TAKES_BACK: Final = 0.3
 
 

@@ -71,7 +71,8 @@ class Inspector:
         self._status = status
         self._is_linked = is_linked
         self._paused = 0
-        """The number of reports whose filtering waits for long ACLs to load."""
+        """The number of reports that are waiting for long ACLs to load. The ACLs decide which parts
+        of a report the client may see."""
         self._log_writes = (
             log_writer.durations if isinstance(log_writer, MeasuredLogWriter) else Histogram(())
         )

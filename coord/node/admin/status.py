@@ -106,13 +106,14 @@ class NodeStatus:
     digest: DigestStatus | None
     """The state digest at the newest sampled revision; None before the first sample."""
     leaders: tuple[Leadership, ...]
-    """Oldest first."""
+    """The recent leaders that this server has seen, oldest first."""
     tls: dict[str, Any] | None = None
     """Modes, expiry dates and handshake failures; None without TLS."""
     pending_upgrade: dict[str, Any] | None = None
     """None unless this server supports a higher feature level than the cluster's."""
     shortage: str = ""
-    """Why ``writes_allowed`` is false; it begins with "disk" or "quota"."""
+    """Why this server's own store has no room for client writes, or "" if it has. The text begins
+    with "disk" or "quota"."""
     writes_refused: str = ""
     """Why clients cannot write, in the form of ``shortage``. It can be empty despite a
     ``shortage``, because writes continue while a majority of the voters has disk space."""
@@ -224,10 +225,12 @@ def write_refusal(node: StatusSource) -> str:
     if spaces.accepts_writes() and spaces.cluster_has_space:
         return ""
     if not spaces.is_over_quota:
-        # A server that has just started knows nothing about the other disks.
+        # Report no shortage until a leader has reported one, because a server that has just started
+        # knows nothing about the other servers' disks.
         no_majority = "disk: no majority of the voters has enough free space"
         return no_majority if spaces.has_leader_reported else ""
-    # The store's reason names only the disk if the disk is full and the quota is exceeded too.
+    # If the disk is full as well, the store's reason mentions only the disk, so the quota has to be
+    # named here.
     return node.store.space.reason if spaces.has_space else "quota: see storage.quota_bytes"
 
 

@@ -292,8 +292,9 @@ class Driver:
         released = [waiting.popleft()]
         while waiting and not waiting[0].needs_sync:
             released.append(waiting.popleft())
-        # Call ``persisted`` before queueing the messages. It can advance the commit index, and the
-        # outbox defers acknowledgements of entries that are already committed.
+        # Call ``persisted`` before queueing the messages, because it can advance the commit index.
+        # The outbox uses that index to defer acknowledgements of entries that are already
+        # committed.
         self.raft.persisted(released[-1].seq)
         for ready in released:
             if ready.messages_after:

@@ -43,7 +43,8 @@ _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 
 class LockPathSweeper:
-    """Scans in batches for paths that have been empty since the previous scan began."""
+    """Deletes unused lock paths. Each scan visits the childless lock paths in batches, and selects
+    those that have had no children since the previous scan began."""
 
     def __init__(self) -> None:
         self._cursor: bytes | None = None
@@ -58,7 +59,7 @@ class LockPathSweeper:
         return self._cursor is not None or bool(self._unexamined)
 
     def deletions(self, reader: TreeReader, log_ms: int) -> list[bytes]:
-        """The commands to propose for the next batch."""
+        """Examine the next batch of paths, and return commands that delete the unused ones."""
         if not self.is_scanning:
             if log_ms < self._next_scan_ms:
                 return []
@@ -82,13 +83,16 @@ class LockPathSweeper:
 
     def _deletion(self, reader: TreeReader, path: str, own: bytes, parent: bytes) -> bytes | None:
         stat = Stat.unpack(reader.stat(path) or b"")
-        # The pzxid also rules out a path that was used or replaced since it was listed.
+        # Keep a path whose data or ACL was ever set, or whose children have changed since the
+        # previous scan began. The pzxid check also catches a path that was used, or deleted and
+        # created again, after this scan listed it.
         if stat.version or stat.aversion or stat.pzxid > self._previous_revision:
             return None
         if max(len(own), len(parent)) > ACL_BYTES_MAX:
             return None
         acl = unpack(own)
-        # With another ACL, deleting the path would change who can take the lock.
+        # A client that creates the path again gives it the inherited ACL. If the current ACL is
+        # different, deleting the path would change who can take the lock.
         if set(acl) != set(recipe_path_acl(parent_of(path), unpack(parent))):
             return None
         found = reader.get(path)
@@ -96,7 +100,8 @@ class LockPathSweeper:
             return None
         operations = (
             rq.Compare(path, "mzxid", "=", stat.mzxid),
-            rq.SetAcl(path, acl, 0),  # The only operation that checks the ACL version.
+            # Fails if the ACL has changed meanwhile. No other operation checks the ACL version.
+            rq.SetAcl(path, acl, 0),
             rq.Delete(path, 0),
         )
         return _transaction((SUPER,), *operations)
@@ -123,7 +128,8 @@ def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, .
     found = _deletable(reader, path) or _deleted(reader, path)
     if found is None or found[0] != mark or not allows(path, found[1], CREATE, who):
         return []
-    # Taking a lock does not require WRITE on its path.
+    # Rewrite the mark as the superuser, because a client that may take the lock need not have WRITE
+    # permission on its path.
     keep = _transaction((SUPER,), rq.Compare(path, "value", "=", mark), rq.Set(path, mark, 0))
     restore: list[bytes] = []
     while found is not None and len(restore) < _RESTORED_DEPTH_MAX:
@@ -144,7 +150,8 @@ def _deletable(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] |
 
 
 def _deleted(reader: TreeReader, path: str) -> tuple[bytes, tuple[Acl, ...]] | None:
-    """The data and ACL of a lock path that the leader deleted, while history retains them."""
+    """The data and ACL of a lock path that the leader deleted, or None if the retained history has
+    no such deletion."""
     row = None if reader.stat(path) else reader.journal().row_at(reader.last_revision(path))
     if row is None or row.session or row.spilled > _DELETION_RECORDS_MAX:
         return None

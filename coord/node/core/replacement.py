@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 AWAITED: Final = Incarnation(0)
 """The incarnation of a member that was added before its server started."""
 ADDRESS_CHARS_MAX: Final = 260
-"""The longest host name and a port."""
+"""The length limit of a "host:port" address, enough for the longest host name."""
 MEMBERSHIP_BYTES_MAX: Final = (HELLO_BYTES_MAX - 4_096) // 2
 """The limit on an encoded membership. It must fit in a hello even during joint consensus, when the
 voters are listed twice."""
@@ -310,7 +310,8 @@ class MembershipManager:
         for member in change.members:
             candidate = self._candidates.get(member.id)
             if candidate is not None and candidate.incarnation == member.incarnation:
-                # A candidate with another incarnation stays, and replaces this member later.
+                # Only the candidate that became this member is removed. One with the same id but
+                # another incarnation stays a candidate, and replaces this member later.
                 del self._candidates[member.id]
 
 
@@ -321,8 +322,9 @@ def _error(refusal: RaftRefusal) -> CoordError:
 
 
 def _awaited(node: int, addresses: Addresses | None) -> Member:
-    """A learner that is not running yet. No data directory has its incarnation, so the server that
-    starts with its id replaces it, as after the loss of a disk."""
+    """A learner whose server is not running yet. Its incarnation is AWAITED, which no data
+    directory has. A server that starts with this id therefore replaces the member, just as a wiped
+    server would."""
     if addresses is None:
         raise BadArgumentsError(f"server {node} has not contacted the leader; start it first")
     peer, client, port = addresses

@@ -76,15 +76,16 @@ class SnapshotTransfer:
             return
         self.raft.chunk_stored(chunk.meta.checksum, held)
         # The file may already be complete from an earlier transfer, but installation must wait for
-        # a chunk marked ``done``. Until then Raft accepts entries, which the installation would
-        # lose.
+        # a chunk marked ``done``. Until that chunk arrives, Raft keeps appending entries, and
+        # installing the snapshot would discard them.
         if chunk.done and held >= chunk.meta.length:
             self._install_due = chunk.meta
 
     def install_if_due(self) -> None:
         """Install a completely received snapshot. Call only when every earlier Ready is durable.
 
-        Raft accepts no entries meanwhile, and the snapshot covers those not yet applied.
+        Raft accepts no entries during the installation. The snapshot includes the effects of the
+        committed entries that this server has not applied yet.
         """
         meta = self._install_due
         if meta is None:

@@ -66,8 +66,9 @@ def split_address(address: str) -> tuple[str, int]:
 def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Callable[[], None]:
     """Wrap ``check`` so that it is skipped while ``turn`` returns the same value.
 
-    uvloop caches its time for each turn of the loop, so reading that is almost free. Reading the
-    boot-time clock for each of a thousand ready sockets is not.
+    ``turn`` is the event loop's clock, which uvloop caches for each iteration, so it is almost free
+    to read. ``check`` reads the system's clock to detect a stall, which is too slow to repeat for
+    each of a thousand ready sockets.
     """
     checked_at = -1.0
 
@@ -96,7 +97,7 @@ def _is_same_process(one: PeerLink, other: PeerLink) -> bool:
 def _dial_error(error: Exception) -> str:
     """The operating system's message, without the address and error number that asyncio adds."""
     if isinstance(error, OSError) and error.errno:
-        # The resolver's errors are negative.
+        # Name resolution errors have negative numbers, which ``os.strerror`` does not know.
         return os.strerror(error.errno) if error.errno > 0 else str(error.strerror)
     return str(error) or f"no answer within {DIAL_TIMEOUT_S:g} s"
 
@@ -112,7 +113,7 @@ class _Dialler:
         self.last_address = ""
         """The address of the last attempt, to which ``last_error`` refers."""
         self.is_down = False
-        """The last attempt made no connection."""
+        """Whether the last attempt failed to establish a connection."""
 
 
 class PeerTransport:
@@ -204,7 +205,8 @@ class PeerTransport:
             self._review_links()
 
     def send(self, to: NodeId, messages: Sequence[Any]) -> bool:
-        """Queue a batch. Returns False if the peer is no connected member or its queue is full."""
+        """Queue a batch. Returns False if the peer is not a connected member or its queue is
+        full."""
         link = self._outgoing.get(to)
         return link is not None and link.send_batch(messages)
 
@@ -233,7 +235,8 @@ class PeerTransport:
         self.introduce(replace(self._own, empty=False))
 
     def introduce(self, own: Hello) -> None:
-        """Replace this server's hello, judge all links again, and send it to the peers."""
+        """Replace this server's hello, check again which peers are acceptable, and send the new
+        hello to them."""
         assert own.node_id == self._own.node_id
         self._own = own
         self._review_links()
@@ -309,7 +312,9 @@ class PeerTransport:
     async def _keep_dialled(self, peer: NodeId, dialler: _Dialler) -> None:
         attempt = turn = 0
         while True:
-            dialler.hurry.clear()  # Cleared first, because the peer may connect during the dial.
+            # Clear this before dialling. If the peer connects during a dial that fails, the event
+            # stays set and the retry is immediate.
+            dialler.hurry.clear()
             if await self._dial_once(peer, dialler, turn):
                 attempt = turn = 0
             else:
@@ -486,7 +491,8 @@ class PeerTransport:
         self._roster.note_address(peer, hello.peer)
         self._refusals.pop(peer, None)
         self.stopped.discard(peer)
-        # A dialled link has sent its hello already, and repeats it only if it has changed.
+        # If this server dialled, it has already sent a hello, and ``tell`` sends another only if
+        # the hello has changed.
         link.tell(replace(own, to=peer))
         self._dial_targets()
         dialler = self._diallers.get(peer)
@@ -513,7 +519,8 @@ class PeerTransport:
         self._review(link, report_always=True)
 
     def on_refused(self, link: PeerLink, reason: str) -> None:
-        """Keep the reason for ``coord status``, because an operator has to resolve it."""
+        """Handle a peer's refusal of this server. The reason is kept for ``coord status``, because
+        an operator has to correct the cause."""
         dialler = self._diallers.get(link.dialled)
         if dialler is not None:
             if dialler.last_error != reason:
@@ -568,7 +575,8 @@ class PeerTransport:
 
     def _review_links(self) -> None:
         links = [*self._outgoing.values(), *self._incoming.values()]
-        # A membership in an earlier hello may be adoptable now that this server has a cluster.
+        # A membership in a peer's hello is ignored while this server has no cluster id. It may have
+        # one now, so consider those hellos again.
         own = self.own
         for link in links:
             assert link.hello is not None
@@ -578,7 +586,8 @@ class PeerTransport:
             self._review(link)
 
     def _review(self, link: PeerLink, *, report_always: bool = False) -> None:
-        """Judge an admitted peer again after a hello, the membership or the level has changed."""
+        """Check again whether an admitted peer is acceptable, after a change to either side's
+        hello, the membership or the feature level."""
         assert link.hello is not None
         verdict = self._roster.judge(self.own, link.hello)
         if verdict.standing is Standing.REFUSED:

@@ -22,13 +22,15 @@ _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 DECODED_BYTES: Final = 16 * KIB
 """The bytes of a transaction or account edit that one step decodes: 2,000 short operations."""
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
-"""The first bytes (array header and kind) of a transaction, without and with a history limit."""
+"""The first bytes (array header and kind) of a transaction. There are two forms, because
+``limits.multi_bytes_max`` is an optional last field."""
 _ACCOUNTS_HEAD: Final = commands.edit_accounts(b"", 0, [])[:4]
 """The first bytes (array header and kind) of an account edit."""
 
 
 def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, list[Any]]]:
-    """``commands.decode``, with pauses in a long transaction or account edit."""
+    """Decode like ``commands.decode``, but yield at intervals within a long transaction or account
+    edit."""
     if len(payload) <= LONG_COMMAND_BYTES or not has_list(payload):
         return decode(payload)
     wall_ms, log_ms = STAMP.unpack_from(payload)

@@ -60,8 +60,8 @@ def loading(directory: Path, wall_ms: int) -> Iterator[Loader]:
         restore.require_empty(directory, "import")
         loader = None
         try:
-            # Create this first. A server refuses a data directory that has a snapshot directory but
-            # no log, so it cannot start on an import that was killed midway.
+            # Create the snapshot directory first. A server refuses a data directory that has one
+            # but no log, so it cannot start on an import that was killed midway.
             (directory / SNAPSHOTS).mkdir(modes.SUBDIRECTORY)
             with closing(loader := Loader(directory, wall_ms)):
                 yield loader
@@ -168,8 +168,9 @@ class Loader:
     ) -> int:
         """Complete the directory for the server ``own``, and return its revision.
 
-        ``own`` is the only voter. ``others`` are listed as joining members: each gets the data and
-        a vote when it starts with an empty directory. Incarnations are chosen here.
+        ``own`` is the only voter. ``others`` are listed as joining members. Each of them starts
+        with an empty directory, receives the data and then becomes a voter. The given members'
+        incarnations are replaced with random ones.
         """
         self._txn.commit()
         self._close_environment()
@@ -186,8 +187,8 @@ class Loader:
         )
         self.close()
         if others:
-            # With this file, the first start refuses to serve if the data was imported on a peer as
-            # well.
+            # This file lists the other servers. The first start uses it to contact them, and
+            # refuses to serve if the data was imported on one of them too.
             peers = {other.id: other.peer for other in others}
             former_cluster.write(self._directory, former_cluster.FormerCluster("", peers, (), 0))
         restore.make_log(self._directory, members[0], cluster_id, meta)

@@ -141,8 +141,8 @@ def _make_directory(directory: Path) -> None:
 
 
 def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
-    """Free space before the log is opened. Opening it runs a checkpoint, which needs space, and the
-    ``SpaceGuard`` that releases the reserve does not exist yet."""
+    """Free disk space before the log is opened. Opening the log runs a checkpoint, which needs
+    space, and the ``SpaceGuard`` that normally releases the reserve does not exist yet."""
     remove_leftovers(directory)
     if free_bytes() < reserve.size // 2:
         reserve.give_up()

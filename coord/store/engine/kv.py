@@ -21,7 +21,7 @@ from types import TracebackType
 from typing import Final, Protocol, Self
 
 KEY_BYTES_MAX: Final = 511
-"""LMDB's limit for version 0.9 files."""
+"""The longest key that LMDB 0.9 accepts."""
 
 
 class Table(Protocol):
@@ -36,7 +36,8 @@ class ReadTxn(Protocol):
     """
 
     def get(self, key: bytes, default: None, db: Table, /) -> bytes | None:
-        """The value of ``key``, or None. Positional, as py-lmdb's C method takes it."""
+        """The value of ``key``, or None. The arguments are positional to match py-lmdb's C
+        method."""
         ...
 
     def scan(
@@ -84,7 +85,8 @@ class WriteTxn(ReadTxn, Protocol):
         ...
 
     def discard(self, key: bytes, *, db: Table) -> None:
-        """Remove ``key`` if it exists. Unlike ``delete``, this needs no lookup."""
+        """Remove ``key`` if it exists. Unlike ``delete``, this does not report whether it existed,
+        which can save the engine a lookup."""
         ...
 
     def commit(self) -> None:

@@ -23,8 +23,8 @@ _BARRIERS: Final = {
 
 
 def lacks_barrier(log: RaftLog, first: int, last: int) -> bool:
-    """Whether an entry in first..last raises the level without its barrier. Raises
-    CorruptionError."""
+    """Whether an entry in first..last raises the feature level but does not directly follow its
+    barrier entry. Raises CorruptionError."""
     previous = b""
     while first <= last:
         for entries in log.slices(Index(first), Index(last), MIB):

@@ -69,7 +69,8 @@ class LogWrite:
     generation, so that a restart rebuilds the tree instead of opening the old one."""
     shutdown_marker: CleanShutdownMarker | None = None
     settled: bool = False
-    """Clears ``RaftLog.is_unlisted``."""
+    """Whether a committed membership now lists this server. If so, the write clears
+    ``RaftLog.is_unlisted``."""
 
 
 class Begun:
@@ -111,9 +112,9 @@ class RaftLog:
         self._snapshot: SnapshotMeta | None = None
         self._failure: BaseException | None = None
         self.wait_for_writer: Callable[[], None] = lambda: None
-        """Finishes the log writer's transaction in flight before a synchronous metadata write. The
-        direct writer holds ``_turn`` on the event loop's thread, so the write would otherwise
-        deadlock."""
+        """Called before a synchronous metadata write, to finish the log writer's open transaction.
+        A log writer that runs on the event loop's thread holds ``_turn`` until its transaction is
+        durable, so the metadata write would otherwise deadlock."""
 
     def _read_all(self) -> None:
         env = self._env
@@ -191,7 +192,8 @@ class RaftLog:
         return self._view.last
 
     def term(self, index: Index) -> Term | None:
-        """The term of an entry or of the marker, or None if compacted or beyond the end."""
+        """The term of the entry at ``index``, which may be the last compacted one. None for an
+        earlier entry or one beyond the end of the log."""
         return self._view.term(index)
 
     def slices(self, first: Index, last: Index, max_bytes: int) -> list[LogSlice]:

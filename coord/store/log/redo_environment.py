@@ -36,10 +36,11 @@ from coord.store.log.redo_views import Layers, RedoTable, RedoView, RedoWriter, 
 _META: Final = "meta"
 _CRC_BYTES: Final = 4
 EARLY_CHECKPOINT_BYTES: Final = 1 * MIB
-"""A checkpoint starts after this many bytes of records, even if the half is not full. All servers
-reach a checkpoint together, and several small ones delay their commits less than a large one."""
+"""A checkpoint starts after this many bytes of records, even if the current half of the redo file
+is not full. All servers checkpoint at about the same time, and several small checkpoints delay the
+cluster's commits less than one large one."""
 LARGE_RECORD_BYTES: Final = 512 * KIB
-"""A record of this size starts a checkpoint by itself."""
+"""A record of at least this size starts a checkpoint without waiting for further records."""
 CACHED_BYTES_MAX: Final = 16 * MIB
 """After this many bytes of large records, the log's LMDB file is dropped from the page cache. It is
 rarely read again, and would displace the tree's pages."""
@@ -142,10 +143,10 @@ class RedoEnvironment:
     def begin(self, half_bytes: int = REDO_HALF_BYTES) -> None:
         """Checkpoint the replayed commits and open the redo file for writing.
 
-        The checkpoint stores a new salt, which invalidates all existing records. A new file is made
-        durable before that, because a stored salt without a file counts as corruption. An existing
-        file is opened afterwards, because opening erases it if its size has changed. Raises
-        StorageError, CorruptionError.
+        The checkpoint stores a new salt, which invalidates all existing records. A new redo file is
+        made durable before the checkpoint, because a stored salt without a file counts as
+        corruption. An existing one is opened only after the checkpoint, because opening erases a
+        file whose size does not match ``half_bytes``. Raises StorageError, CorruptionError.
         """
         is_new = not self._base.salt
         if is_new:

@@ -24,8 +24,8 @@ RESERVE_FILE: Final = "reserve"
 _LOOK_EVERY_CALLS: Final = 256
 _LOOK_EVERY_BYTES: Final = 4 * MIB
 _FREED_PER_CALL_BYTES: Final = 16 * MIB
-"""The assumed rate at which a deleted file's space becomes free, for each call of
-``writes_allowed``. There is a call every tick."""
+"""The space of a deleted snapshot becomes free gradually. This much is assumed to become free per
+call of ``writes_allowed``, which runs every tick."""
 _HEADROOM_PER_LOG_BYTE: Final = 16
 """The disk space that one byte of log may need. A write is stored in the log, the tree and two
 snapshots, and a small write has a large overhead. The disk is measured again when the log's growth,
@@ -94,7 +94,8 @@ class SpaceGuard:
         """Returns the size of the newest snapshot and the expected size of the next one."""
         self.reserve_bytes = reserve.size
         self.worth_a_snapshot_bytes = reserve.size // 4
-        """A snapshot that is taken to make room must free more than this."""
+        """An extra snapshot is taken to free disk space only if it is expected to free more than
+        this many bytes."""
         self.headroom_bytes = 0
         """The free space beyond what snapshots and the reserve need. It is negative in a
         shortage."""
@@ -142,8 +143,9 @@ class SpaceGuard:
     def would_allow_writes_without(self, tree_bytes: int) -> bool:
         """Whether writes would be allowed if the tree lost ``tree_bytes`` of history.
 
-        The tree's file never shrinks, but snapshots do: a smaller one replaces the newest if there
-        is room to write it. The quota does not count history.
+        Dropping history does not shrink the tree's file. It frees space only through a smaller
+        snapshot, which replaces the newest one if there is room to write it. It cannot help with an
+        exceeded quota, because the quota does not count history.
         """
         if not self.reason:
             return True
@@ -161,8 +163,8 @@ class SpaceGuard:
         return self._quota_bytes is not None and self._replicated_bytes() >= self._quota_bytes
 
     def shortage(self, size: int) -> str:
-        """Describe the shortage if ``size`` more bytes do not fit on the disk, or return "". Half
-        the reserve's size must stay free, because the reserve is released below that."""
+        """Describe the shortage if ``size`` more bytes do not fit on the disk, or return "". Free
+        space of half the reserve's size must remain, because with less the reserve is released."""
         free, needed = self._free_bytes(), size + self._reserve.size // 2
         return "" if free >= needed else f"disk: {free} bytes free, {needed} needed"
 
@@ -225,7 +227,8 @@ def snapshot_bytes_in(directory: Path) -> Callable[[], int]:
 
     def read() -> int:
         nonlocal last
-        # Keep the previous result if a file has just been renamed or no descriptor is free.
+        # Keep the previous result if a file is renamed during the listing, or if the process has
+        # run out of file descriptors.
         with contextlib.suppress(OSError):
             last = sum(it.stat().st_size for it in directory.iterdir() if it.suffix != ".part")
         return last

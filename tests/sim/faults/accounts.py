@@ -40,7 +40,8 @@ def ask(cluster: Cluster, node: int, arguments: dict[str, Any]) -> AccountReques
 
 
 def _accounts(strike: Strike) -> None:
-    """Request one or two concurrent changes on any servers, and a listing a little later."""
+    """Request one or two concurrent account changes on random servers, and list the accounts a
+    little later."""
     cluster, stream = strike.cluster, strike.stream
     for _ in range(stream.randint(1, 2)):
         ask(cluster, strike.whom().id, _change(stream, cluster.history))
@@ -53,7 +54,8 @@ def _accounts(strike: Strike) -> None:
 
 
 def _change(stream: random.Random, history: History) -> dict[str, Any]:
-    """Draw a change. With so few names, most changes are valid and many affect a client."""
+    """Draw an account change. Users and roles come from a few fixed names, so most changes are
+    valid and many affect a client."""
     name, role = stream.choices(USERS, (3, 1))[0], stream.choices(ROLES, (3, 1))[0]
     path, access = stream.choice(TEAM_PATHS), stream.choice(list(ACCESS))
     password = f"secret-{len(history.account_requests)}"

@@ -54,11 +54,12 @@ class SaslLogins:
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
         fields = {"address": conn.address, "user": clip(conn.sasl.user), "reason": str(error)}
         log.warning("SASL login failed", extra=fields)
-        refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
+        refusal = conn.codec.error(xid, 0, error)  # Encoding the error also audits it.
         if self._logins.continues_without_sasl(conn, xid, error):
             return
         # The Java client never retries after a refusal. If the server was too busy to check the
-        # credential, it may be correct, so the connection is closed without a reply.
+        # credential, the credential may be correct, so the connection is closed without a reply and
+        # the client can try again.
         if isinstance(error, AuthFailedError):
             self._replies.send(conn, refusal)
         else:
@@ -78,7 +79,7 @@ class SaslLogins:
     ) -> None:
         if conn.phase is Phase.CLOSED:
             return
-        token = None  # The Java client waits for a null token at the end.
+        token = None  # The Java client expects a null token in the exchange's last reply.
         try:
             if isinstance(outcome, CoordError):
                 raise outcome

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock
 
 WAIT_MS_MAX: Final = 2_000
-"""How long a failed login or an account request waits for this server to catch up."""
+"""How long ``ReadRounds.wait`` waits for a round. Failed logins and administrative requests use it
+to bring this server's state, such as its accounts, up to date."""
 
 
 class ReadRounds:
@@ -62,7 +63,8 @@ class ReadRounds:
         self._callbacks.append((self.join(), self._clock.monotonic_ms() + WAIT_MS_MAX, done))
 
     def start(self) -> None:
-        """Start the wanted round. Without a leader, it stays wanted."""
+        """Start the round that has been requested. If no leader is known, ``is_wanted`` stays set
+        so that a later call tries again."""
         if self._driver.read_index(self.next_id):
             self.is_wanted = False
             self.next_id += 1

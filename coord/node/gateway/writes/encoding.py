@@ -62,14 +62,16 @@ class Command(NamedTuple):
 
 
 class WriteEncoder:
-    """Encodes writes. The methods raise CoordError to refuse a write without using its seq."""
+    """Encodes writes. A method refuses a write by raising CoordError. Such a write never enters the
+    log, so its sequence number stays unused."""
 
     def __init__(self, context: Context) -> None:
         self._tree = context.tree
         self._limits = WriteLimits(context)
 
     def depends_on_tree(self, conn: Connection, request: Any) -> bool:
-        """Whether the command for a write could be wrong if this server lags."""
+        """Whether encoding the write reads the tree, so that an outdated tree could produce the
+        wrong command."""
         may_inherit = not conn.is_zookeeper and type(request) not in _BARE_WRITES
         if may_inherit and (inherits_from(request) or _is_old_contender(request)):
             return True

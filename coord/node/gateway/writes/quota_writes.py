@@ -1,9 +1,9 @@
 """Authorizes writes to quotas before they enter the log.
 
-The check cannot be left to the state machine, because that accepts these writes at feature level 1,
-and an entry must have the same result in every release. A denied write is replaced by a transaction
-with a ``Refuse`` operation, which every release applies alike and which uses up the write's
-sequence number, as clients expect.
+At feature level 1 the state machine accepts these writes. It cannot be changed to refuse them,
+because an entry must have the same result in every release. A denied write is therefore replaced by
+a transaction with a ``Refuse`` operation, which fails in every release. The transaction uses up the
+write's sequence number, so the session's later writes are not rejected for a gap.
 """
 
 from __future__ import annotations
@@ -17,12 +17,14 @@ from coord.model.errors import NoAuthError
 from coord.model.steps import Steps
 
 SINGLE: Final = "write denied: "
-"""Marks a refusal that replaced a single write, whose client expects no transaction result."""
+"""The message prefix of a ``Refuse`` that replaced a single write. The client did not send a
+transaction, so it must get a plain error instead of a transaction's result."""
 _SINGLE_FAILED: Final = f"operation 1 of 1 failed: {SINGLE}"
 
 
 def affects_quota(request: Any) -> bool:
-    """Whether a write must pass through ``authorize``. Runs for every write."""
+    """Whether a write changes a quota, and so must pass through ``authorize``. This is called for
+    every write, so it must be fast."""
     kind = type(request)
     if kind is rq.Multi:
         paths = [getattr(it, "path", "") for it in request.operations]
@@ -47,5 +49,6 @@ def authorize(tree: Callable[[], TreeView], request: Any, who: Who) -> Steps[Any
 
 
 def single_denial(message: str) -> str | None:
-    """The reason, if a failed transaction with this message replaced a single write."""
+    """The reason why a single write was denied, given the message of the failed transaction that
+    replaced it. None for the message of any other transaction."""
     return message.removeprefix(_SINGLE_FAILED) if message.startswith(_SINGLE_FAILED) else None
