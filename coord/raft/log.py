@@ -122,7 +122,8 @@ class RaftLog:
         self.tail.evict(Index(first - 1), 0)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether the log has this entry, and so equals any other such log up to it (Raft §5.3)."""
+        """Whether the log has an entry with this index and term. Two logs that both have it are
+        identical up to that index (Raft §5.3)."""
         return self.term(index) == term
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:

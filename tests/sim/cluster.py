@@ -258,11 +258,12 @@ class Cluster:
         self._set_conditions(self.plan.network, self.plan.disk)
 
     def heal(self) -> None:
-        """End the faults for a random majority, and stop or isolate the other servers."""
+        """End the faults for a random set of servers that must be able to make progress alone, and
+        stop or isolate the other servers."""
         self.kernel.emit("nemesis", "heal")
         self._set_conditions(Conditions(), DiskConditions())
         self.network.heal_all()
-        if self.plan.wild_clocks:  # Time limits assume correct clocks.
+        if self.plan.wild_clocks:  # The time limits for recovery assume correct clocks.
             self._set_clocks(lambda: 0)
         for client in self.clients:
             client.process.resume()

@@ -1,6 +1,7 @@
 """Runs plans that Hypothesis generates, for the nightly search.
 
-These combine the fields of a plan freely, whereas ``drawing`` follows fixed proportions.
+Hypothesis combines the fields of a plan freely, whereas the module ``drawing`` chooses them with
+fixed probabilities.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def look(
     )
     @given(plans())
     def hold(plan: Plan) -> None:
-        # Hypothesis replays the example that raised Enough, which must not run a second time.
+        # Hypothesis calls this again with the plan that raised Enough. Do not run that plan twice.
         if not tally.failed and time.monotonic() < end_s:
             tally.add(run(plan))
         if tally.failed or time.monotonic() >= end_s:

@@ -197,7 +197,8 @@ def test_a_run_that_gets_no_cpu_has_not_ended() -> None:
 
 
 def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
-    """A campaign resumes after the highest seed in its ledger, whatever the order of the blocks."""
+    """``campaign`` resumes a search after the highest seed in its ledger file, whatever the order
+    of the file's lines."""
     path = tmp_path / "ledger.jsonl"
     blocks = [
         {**Tally().as_dict(), "commit": "a" * 40, "first": at, "last": at + 9} for at in (20, 5)
@@ -212,7 +213,8 @@ def test_a_campaign_goes_on_behind_its_ledger(tmp_path: Path) -> None:
 def test_a_block_counts_on_its_own_commit_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A block of seeds is recorded only if the commit on which it started is still checked out."""
+    """The ledger records a range of seeds only if the Git commit on which their runs started is
+    still checked out."""
     path = tmp_path / "new" / "ledger.jsonl"
     monkeypatch.setattr(campaign, "commit", lambda: "a" * 40)
 

@@ -69,8 +69,8 @@ def test_double_barrier_keeps_rounds_apart(sim):
     sim.until_more(rounds)
     assert below(sim.stop(), "/b") == ["/b/round"]
     assert max(map(len, rounds.values())) == 3
-    # A round is named by the last sequential znode that it admits. Every participant creates one,
-    # even if it never learns of its admission.
+    # The key of a round is the sequence number of the last znode that it admits. Keys differ by at
+    # least 3, because each participant creates a znode, even if it never learns of its admission.
     assert all(later - earlier >= 3 for earlier, later in itertools.pairwise(sorted(rounds)))
 
 
@@ -80,7 +80,8 @@ def test_counter_applies_each_change_once(sim):
     started, results = [], {}
 
     async def turn(client, app):
-        # Each change has its own hexadecimal digit, which counts how often it was applied.
+        # Each addition is a different power of 16, so its hexadecimal digit in the counter shows
+        # how often it was applied.
         amount, before = 16 ** len(started), sum(results)
         started.append(amount)
         with contextlib.suppress(OperationTimeoutError):

@@ -71,7 +71,8 @@ class _Proposal(NamedTuple):
 
 
 class AccountAdmin:
-    """Proposes one change at a time, since concurrent ones would fail the version check."""
+    """Serves the requests that list and change accounts. It proposes one change at a time, because
+    each is conditional on the accounts' version, which the previous change increments."""
 
     def __init__(
         self, context: Context, hashing: HashQueue, random_bytes: Callable[[int], bytes]
@@ -119,7 +120,8 @@ class AccountAdmin:
     # --- listing --------------------------------------------------------------------------------
 
     def show(self, conn: Connection, arguments: dict[str, Any], done: Done) -> None:
-        """Reply [records, more], without secrets. Raises CoordError."""
+        """Reply with a page of accounts, without their secrets, and whether more pages follow.
+        Raises CoordError."""
         kind, after, name = (text_of(arguments, key) for key in ("kind", "after", "name"))
 
         def reply() -> None:
@@ -134,7 +136,8 @@ class AccountAdmin:
     # --- changing -------------------------------------------------------------------------------
 
     def change(self, conn: Connection, arguments: dict[str, Any], done: Done) -> None:
-        """Reply [token] once the change is applied here. Raises CoordError."""
+        """Propose a change, and reply once this server has applied it. The reply contains the new
+        token if the change creates one. Raises CoordError."""
         password, name = text_of(arguments, "password"), text_of(arguments, "name")
         token = ""
         if arguments.get("action") == "create_token":

@@ -30,8 +30,8 @@ STEP_BYTES: Final = 16 * KIB
 PAGE_WORK: Final = 20_000
 """The work limit of a page. A znode counts 1, and so does each KiB of its path and value."""
 _VALUE_WORK: Final = 9
-"""The additional work of reading a value. Pages must be quick, because matches are sent only when
-their page ends."""
+"""What reading a value counts towards PAGE_WORK, in addition to its size. Pages must be quick,
+because matches are sent only when their page ends."""
 PAGE_BYTES: Final = 256 * KIB
 """The bytes of matching paths on one page. The page ends with the path that reaches this."""
 CONTEXT_CHARS: Final = 30
@@ -96,13 +96,14 @@ class _Page:
         stat = excerpt = None
         if packed:
             yield from self._reader().acl_loader.load(packed)
-        tree = self._reader()  # No pause may separate the check of the ACL from the read.
+        tree = self._reader()  # Do not yield between checking the ACL and reading the value.
         if packed and not authorization.may_read(tree, path, self._who):
             self.is_partial = True
         elif self._in_values and (read := tree.get(path)):
             value, stat = read
             self._work += _VALUE_WORK + len(value) // KIB
-            # Most values are short and do not match, which is quick to find out in one piece.
+            # Most values are short and do not match. Testing them directly is faster than
+            # ``_search``.
             if len(value) > KIB or self._word in value.decode(errors="replace").casefold():
                 excerpt = yield from self._search(value)
         elif is_match:

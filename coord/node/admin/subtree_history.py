@@ -43,20 +43,20 @@ if TYPE_CHECKING:
     from coord.store.tables.journal_rows import ChangeRow, Row
 
 SCANNED_MAX: Final = 2_000
-"""Entries and changes examined for one page."""
+"""The most log entries and changes that are examined for one page."""
 JOURNAL_WORK_MAX: Final = 6 * MIB
 """The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Only
 unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
-"""Changes of large entries decoded for one page."""
+"""The most changes of large entries that are decoded for one page."""
 LISTED_MAX: Final = 60
 """The most znodes on one page. It is low because finding a deleted znode's last ACL decodes a block
 of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
-"""A page ends with the znode that reaches this size."""
+"""A page ends after the znode that brings its total size to this many bytes."""
 ACL_BYTES: Final = 8 * STEP_BYTES
-"""The bytes of distinct ACLs that are decoded for one page."""
+"""The budget for decoding and checking the ACLs of one page, in bytes."""
 _LOADS_MAX: Final = 4
 """The most ACL loads for one page: the root's ACL, and a znode's former, latest and parent ACL."""
 ANCESTORS_MAX: Final = 100
@@ -166,7 +166,8 @@ def changed_since(
 def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) -> dict[str, Any]:
     """Follow consecutive deletes by one session in a subtree backwards from revision ``since``.
 
-    ``first_delete`` is the earliest one known; ``next`` is the ``since`` of the next page, or 0.
+    ``first`` is the revision of the earliest such delete known so far. The result has its new value
+    as ``first_delete``, and the ``since`` of the next page as ``next`` (0 if the search is over).
     """
     known = journal.row_at(first)
     if known is None or not _only_deletes(journal, known, root):
@@ -183,7 +184,8 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
         if known.log_ms - row.log_ms > DELETE_PAUSE_MS_MAX:
             break
         deletes = _only_deletes(journal, row, root)
-        # Session 0 is the server, which deletes the containers that these deletes have emptied.
+        # Also follow a delete by session 0 back to a client's deletes. Session 0 is the server,
+        # which deletes a container once it is empty.
         if deletes and known.session in (row.session, 0):
             known = row
         elif deletes is False or (deletes and row.session):
@@ -346,7 +348,8 @@ class _Page:
             self._list_parent(parent_of(path))
 
     def _parent_perms(self, path: str) -> int:
-        """Return the CREATE and DELETE permissions that the parent's current ACL does not deny."""
+        """Return which of CREATE and DELETE the client has on the parent of ``path`` now. A missing
+        parent allows both."""
         parent = parent_of(path)
         found = self._reader.acl(parent)
         self._bytes += len(self._reader.packed_acl(parent) or b"")

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 DEFERRAL_MS: Final = 4
 """If writes are at most this far apart, a deferred message waits up to this long to be sent with
-the next write. That halves the wake-ups of a peer, which also helps the processes on its CPU."""
+the next write. The peer then wakes once per write instead of twice, which leaves more CPU time for
+other processes on its host."""
 
 
 class PeerOutbox:

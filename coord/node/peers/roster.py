@@ -174,8 +174,8 @@ class Roster:
 
     def _judge_before_bootstrap(self, own: Hello, hello: Hello) -> Verdict:
         """Judge a peer when at least one side has no cluster yet. A peer that has a cluster is
-        accepted even if it is not configured here, because its hello prevents a second
-        bootstrap."""
+        accepted even if it is not configured here, because its hello tells this server that a
+        cluster exists and that it must not bootstrap another."""
         if own.cluster_id or hello.cluster_id:
             return _CANDIDATE
         if hello.node_id in self._configured or hello.node_id in self.targets():

@@ -44,8 +44,8 @@ class AppliedBatch:
     over_quota: dict[str, str]
     """A message for each subtree, by its root, whose quota a write exceeded or tried to exceed."""
     unread: dict[tuple[str, bytes], bytes]
-    """The large old values that ``changes`` leave out, as keys of the table ``blobs``, by (path,
-    prev_stat). The values can be read from the tree's file until a flush next writes to it."""
+    """The large old values that ``changes`` omits. Maps a change's (path, prev_stat) to the value's
+    key in the table ``blobs``. The values stay readable in the tree's file until the next flush."""
     parts: list[tuple[int, int, int, int]]
     """(session, generation, seq, part number) of each entry that carried a part of a write too
     large for one entry. Parts that apply ignored, such as duplicates, are included."""
@@ -86,5 +86,5 @@ class ApplyLimits:
     ephemerals_per_session: int = LEVEL_1_EPHEMERALS_MAX
     writes_in_flight: int = limits.WRITES_IN_FLIGHT_MAX
     feature_level: int = FEATURE_LEVEL
-    """The highest level that this server supports. It affects no outcome, because apply stops at a
-    higher level."""
+    """The highest feature level that this server supports. Members may differ in this value,
+    because an entry that sets a higher level raises NewerFormatError instead of being applied."""

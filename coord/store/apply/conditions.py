@@ -87,7 +87,7 @@ def refuse(code: int, reason: str) -> tuple[Any, ...]:
 
 
 def guard(tree: Tree, path: str, token: int) -> tuple[Any, ...]:
-    """Require that the holder znode was granted with this fencing token and its session is open.
+    """Require that the znode's mzxid is this fencing token and that an open session owns it.
 
     Raises GuardError otherwise. The znode's ACL is not checked.
     """

@@ -244,7 +244,8 @@ def _excess(operations: list[list[Any]], bounds: Bounds) -> Generator[None, None
 
 
 def _copies(tree: Tree, operations: int) -> list[tuple[BehindTable, Layer]]:
-    """Copy the batch's uncommitted changes, or return [] if an undo log is cheaper."""
+    """Copy the changes that the apply batch has made to each table so far, for a rollback. Returns
+    [] if an undo log is cheaper."""
     all_ = tree.tables
     used = (all_.nodes, all_.blobs, all_.ephemerals, all_.reap, all_.gone, all_.graves)
     tables = cast("tuple[BehindTable, ...]", used)

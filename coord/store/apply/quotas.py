@@ -39,7 +39,7 @@ _COUNTED_BYTES: Final = 1_024
 """``count_subtree`` yields after about COUNTED_AT_ONCE znodes. For that purpose, this many bytes of
 a record count as one more znode."""
 _COPY_WEIGHT: Final = 3
-"""Copying the set of quota roots adds this much per root to ``QuotaTree.acl_bytes``."""
+"""The cost, per root, of copying the set of quota roots. See ``_set_limited``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _QUOTA_ROOT: Final = QUOTA.encode()
@@ -135,7 +135,8 @@ def measure_ahead(tree: QuotaTree, path: str) -> Iterator[None]:
     znode next, and then resets ``measured``."""
     tree.measured = (b"", 0, 0)
     root, _ = _split(path.encode())
-    # Below /zookeeper, the create itself can change what is counted.
+    # A subtree in /zookeeper cannot be counted in advance, because it may contain the stats znode
+    # that is about to be created.
     if is_stats_path(path) and not root.startswith(_SYSTEM):
         yield from _measure(tree, root)
 
@@ -227,7 +228,8 @@ def _write_stats(tree: QuotaTree, root: bytes, stats: Numbers) -> None:
 
 
 def _measure(tree: QuotaTree, root: bytes) -> Iterator[None]:
-    """Set ``measured`` to (root, znodes, bytes of data) of a subtree as the batch sees it."""
+    """Count a subtree, including the current batch's changes, and set ``tree.measured`` to (root,
+    znodes, bytes of data)."""
     nodes, size = yield from count_subtree(tree.txn, tree.tables, tree.keys, root)
     tree.measured = (root, nodes, size)
 
@@ -254,7 +256,8 @@ def count_subtree(
             if children:
                 waiting.append((path, b""))
             if work >= COUNTED_AT_ONCE:
-                # Resume this parent after the subtrees found so far, to keep ``waiting`` short.
+                # Count this parent's remaining children only after the subtrees found so far, to
+                # keep ``waiting`` short.
                 waiting.insert(below, (parent, path[len(parent) + 1 :]))
                 break
         del found  # The scan's cursor must not stay open across a yield.

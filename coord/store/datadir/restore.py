@@ -141,8 +141,9 @@ def restore(
             member = _initial_member(members, NodeId(node_id or known), random_bytes)
             cluster_id = begin_anew(scratch, random_bytes, start)
             ending = commands.end_all_sessions()
-            # The setting ``upgrade.hold`` keeps the feature level from rising by itself. Without
-            # this command, a cluster restored from a 0.1.0 backup would keep that release's limits.
+            # Raise the feature level explicitly, because the setting ``upgrade.hold`` can disable
+            # the automatic raise. A cluster restored from a 0.1.0 backup would then keep that
+            # release's limits.
             level = commands.raise_feature_level(LIMITS_LEVEL)
             meta = first_snapshot(directory, scratch, Membership((member,)), wall_ms, ending, level)
         finally:
@@ -205,7 +206,8 @@ def make_log(directory: Path, member: Member, cluster_id: bytes, meta: SnapshotM
     identity = format_records(Identity(member.id, member.incarnation))
     create_environment(directory / LOG, map_bytes=MAP_BYTES, meta=[*identity, *records])
     with closing(open_environment(directory / LOG, sync=True)) as env:
-        env.table("log")  # A read-only check cannot create the table, and would report damage.
+        # Create the table now. A read-only check would report a missing table as damage.
+        env.table("log")
 
 
 def _initial_member(
@@ -343,7 +345,8 @@ def _last_write_ms(scratch: Path) -> int:
 def begin_anew(
     scratch: Path, random_bytes: Callable[[int], bytes], index: int, log_ms: int = 0
 ) -> bytes:
-    """Move the tree to revision ``index`` of a new cluster, and return that cluster's id."""
+    """Give the tree in ``scratch`` a new cluster id and history id, and advance its applied index
+    to ``index``. Returns the cluster id."""
     cluster_id = random_bytes(_CLUSTER_ID_BYTES)
     history_id = 2 + int.from_bytes(random_bytes(_HISTORY_ID_BYTES), "big")
     env = open_environment(scratch, sync=False)
@@ -376,7 +379,8 @@ def begin_anew(
 def first_snapshot(
     directory: Path, scratch: Path, members: Membership, wall_ms: int, *payloads: bytes
 ) -> SnapshotMeta:
-    """Apply the new cluster's membership and commands, and keep the state as its snapshot."""
+    """Apply the new cluster's membership and commands, and save the result as its first
+    snapshot."""
     snapshot_storage = DirectorySnapshotStorage(directory, verify_in_child)
     with open_machine(scratch) as (env, machine):
         index, term = Index(machine.applied_index + 1), Term(machine.applied_term)

@@ -21,7 +21,7 @@ class AclLoader:
 
     def __init__(self) -> None:
         self._bytes = 0
-        """The cost, in bytes, of the ACLs checked since the last pause."""
+        """The cost, in bytes, of the ACLs checked since ``load`` last reset it and yielded."""
         self._last = b""
         """The previous ACL, if it was at most 1 KiB. Neighbouring znodes usually share an ACL."""
         self._loads: dict[bytes, Iterator[bool]] = {}

@@ -58,7 +58,7 @@ class TreeRecovery:
         self.env: WriteBehind
         self.machine: StateMachine
         self._next: tuple[WriteBehind, StateMachine] | None = None
-        """What ``build`` has loaded, until ``replace``."""
+        """The tree that ``build`` has loaded and that ``replace`` has not yet switched to."""
         self.rebuilt_because = ""
         """Why the tree was rebuilt at start; "" if it was not."""
         self._refuses_lost_entries = refuses_lost_entries

@@ -94,7 +94,8 @@ def _is_placed(op: Op) -> bool:
 def _check_reads(
     history: History, model: Model, reads: list[Op], at: int, problems: list[str]
 ) -> int:
-    """Check the reads at the model's revision, from ``reads[at]``. Return the next read's index."""
+    """Check the reads that were served at the model's current revision, starting with
+    ``reads[at]``. Return the position of the first read that remains unchecked."""
     while at < len(reads) and reads[at].revision == model.index:
         op = reads[at]
         code, body = answer_to(model.tree, op) if _has_role(history, model, op) else (NO_AUTH, ())

@@ -101,7 +101,8 @@ class Audit:
     def answered(
         self, conn: Connection, request: Any, revision: int, code: int, detail: Any
     ) -> None:
-        """Record a result. ``detail``: the body of a success, or a failed transaction's codes."""
+        """Record the result of a request. ``detail`` is the reply's body if it succeeded, or the
+        code of each operation if it is a failed transaction."""
         kind = type(request)
         if code == TransactionError.code and isinstance(detail, list | tuple):
             code = next((one for one in detail if one in _DENIALS), code)

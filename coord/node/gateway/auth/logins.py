@@ -97,7 +97,8 @@ class Logins:
             log.warning("refused a client that expects another ensemble", extra=fields)
         error = AuthFailedError("this server belongs to another ensemble")
         refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
-        # A ZooKeeper client that receives AuthFailed would not try another server.
+        # A ZooKeeper client is only disconnected. If it received AuthFailed, it would not try
+        # another server.
         if not conn.is_zookeeper:
             self._replies.send(conn, refusal)
         self._replies.close(conn)
@@ -197,7 +198,8 @@ class Logins:
         changed = None if before is None else accounts.changes_since(before)
         if changed is not None and not changed:
             return {}
-        # Not a list of pairs, whose allocation would start the garbage collector.
+        # This is a dict because a list of pairs would allocate a tuple for each connection, which
+        # would trigger garbage collection.
         return {
             conn: conn.outdate_grants(authorize)
             for conn, names in self._identified.items()

@@ -49,8 +49,8 @@ class Pause(IntEnum):
     REPLAY = 16
     """A resumed watch stream is catching up."""
     JOB = 32
-    """A background job is serving a long request, or requests that there was no time to serve on
-    arrival."""
+    """A background job is serving a long request, or is serving requests that were queued so that
+    they would not block the event loop."""
     CLOSED = 128
     """The connection is closed, or a job will close it. Requests are dropped."""
     LOGIN = 256
@@ -142,7 +142,8 @@ class Connection:
         self.client = ""
         self.phase = Phase.NEW
         self.is_leaving = False
-        """Whether the first queued request was a session close when ``silence`` was called."""
+        """Whether the first queued request was a session close when ``silence`` was called. That
+        close is still proposed when the connection ends."""
         self.is_lost = False
         """Whether the link has ended and the gateway has released the connection's resources."""
         self.session = NO_SESSION
@@ -169,7 +170,8 @@ class Connection:
         self.in_flight: deque[InFlight] = _NOTHING
         """The proposed writes that are not answered yet, oldest first."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
-        """By seq, the commands that are sent, and resent, ahead of a write in flight."""
+        """The commands that must precede a write in flight, by the write's sequence number (see
+        ``keep_lock_path``). They are resent whenever the write is."""
         self.owed: deque[tuple[int, int]] = _NOTHING
         """(seq, bytes) of transaction results, which every server keeps until the client
         acknowledges them."""
@@ -182,7 +184,8 @@ class Connection:
         self.paused = False
         """Whether reading from the socket is stopped."""
         self.unweighed = 0
-        """An upper estimate of the bytes in ``waiting``, which ``weigh`` corrects at the limit."""
+        """An upper estimate of the bytes in ``waiting``. ``weigh`` replaces it with a measurement
+        when it exceeds WAITING_BYTES_MAX."""
         self.traffic = Traffic()
 
     def wrap_codec(self, wrapper: Codec) -> None:
@@ -220,7 +223,7 @@ class Connection:
         self.next_seq = last_seq + 1
 
     def enter_read_only(self, session: SessionId) -> None:
-        """Complete the handshake without a log entry."""
+        """Complete the handshake of a read-only connection, which needs no log entry."""
         self.phase = Phase.READ_ONLY
         self.session = session
 
@@ -335,7 +338,7 @@ class Connection:
         self.owed_bytes += size
 
     def settle(self) -> None:
-        """Forget the results that are acknowledged."""
+        """Remove from ``owed`` the results that the client has acknowledged."""
         while self.owed and self.owed[0][0] <= self.acked:
             self.owed_bytes -= self.owed.popleft()[1]
 

@@ -82,8 +82,8 @@ class Streams:
     def _list_watch(
         self, conn: Connection, xid: int, request: rq.ListWatch, since: int
     ) -> Steps[None]:
-        """Reply (history id, complete, entries) at a revision no older than ``since``, and open the
-        stream from that revision."""
+        """List znodes at a revision no older than ``since``, and open a watch stream from that
+        revision. The reply is (history id, whether the listing is complete, entries)."""
         mode = 2 if request.recursive else 1
         listing = yield from self._subtrees.build(self._tree.reader, request, conn, since)
         if listing.is_current:
@@ -98,7 +98,8 @@ class Streams:
     # --- events ---------------------------------------------------------------------------------
 
     def update_listings(self, changes: list[Change]) -> None:
-        """Must be called with all applied changes, before any request sees them."""
+        """Update the cached listings. Call this with every applied change, before any request can
+        see the change."""
         self._listings.update(self._tree.reader, changes)
         self._subtrees.update(changes)
 
@@ -138,7 +139,7 @@ class Streams:
                 if self._registry.is_open(stream):
                     frame = bookmark_frame(conn, stream.watch_id, self._tree.reader.revision)
                     self._replies.send(conn, frame)
-            self._replies.flush()  # The socket writes must count against the time slice.
+            self._replies.flush()  # Write now, so that the scheduler times it with this step.
             yield
 
     def has_any(self, conn: Connection) -> bool:
