@@ -55,8 +55,8 @@ if TYPE_CHECKING:
 
 HOUSEKEEPING_MS: Final = 1_000
 MAKE_ROOM_MS: Final = 3_000
-"""The interval at which old history is dropped while disks are full. A drop frees space only at the
-next flush of the tree, so the interval is longer than the wait for that flush."""
+"""The interval at which old history is dropped while disks are full. Dropping frees space only at
+the tree's next flush, so the interval leaves time for that flush."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
 """The interval between batches of expired znodes while more remain to be deleted."""
@@ -207,7 +207,8 @@ class Node:
         self.driver.wake()
 
     def _on_ticks(self, count: int) -> None:
-        for _ in range(count):  # The store counts calls to decide when to measure the disk.
+        # Check once per tick, because the store measures the disk after a number of checks.
+        for _ in range(count):
             self.gateway.window.check_space()
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
@@ -251,8 +252,9 @@ class Node:
     # --- GatewayEvents --------------------------------------------------------------------------
 
     def on_requests(self) -> None:
-        """Resume the ticks that an idle server skips, because they measure the event loop's lag.
-        Also refresh the cached time that is recorded as the arrival time of requests."""
+        """Requests have arrived. An idle server skips ticks, so resume them: their lateness
+        measures the event loop's lag. Also refresh the cached time, which is recorded as the
+        requests' arrival time."""
         if not self.ticker.is_roused:
             self.liveness.read_clock()
             self.ticker.rouse()
@@ -280,14 +282,16 @@ class Node:
         self.membership_manager.report()
 
     def on_send_failed(self, peer: NodeId) -> None:
-        """A batch that was dropped on the way to the leader may have held forwarded commands."""
+        """Resend the forwarded commands if the dropped messages were for the leader."""
         if peer == self.raft.leader:
             self.forwarder.on_dropped()
 
     def on_applied(self, batch: AppliedBatch) -> None:
         """Send the batch's replies and watch events, and compare state digests."""
         if self.store.machine.feature_level < LIMITS_LEVEL <= self.settings.feature_level:
-            self.features.upkeep()  # The first clients of a new cluster need its full limits.
+            # Raise a new cluster's feature level now instead of at the next periodic check, so that
+            # its first clients are not held to the lower limits of level 1.
+            self.features.upkeep()
         self.gateway.results.on_applied(batch)
         if batch.over_quota:
             self.quota_warnings.note(batch.over_quota)

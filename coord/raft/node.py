@@ -380,7 +380,8 @@ class RaftNode:
     def awaiting(self) -> set[NodeId]:
         """The followers whose clients wait for a commit. The driver adds and removes them.
 
-        The leader announces commits to them without waiting for their acknowledgements.
+        The leader tells such a follower that entries are committed even before that follower has
+        acknowledged them.
         """
         return self._raft.awaiting
 

@@ -110,7 +110,8 @@ def on_heartbeat_round(raft: Raft, message: HeartbeatResponse) -> None:
 
 
 def is_confirmed_by(raft: Raft, peer: NodeId, incarnation: Incarnation) -> bool:
-    """Whether a message of this term from ``peer`` confirms leadership without a round."""
+    """Whether a message that ``peer`` sent in this term confirms this leader without a heartbeat
+    round. It does if the two are a majority and the leader has committed an entry in its term."""
     return (
         raft.has_committed_in_term
         and raft.electorate.lists(peer, incarnation)

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from coord.raft.types import NodeId
 
 _DURABLE_READS_MAX = 2
-"""The most batches read from storage for a follower at a time. The reads block the event loop."""
+"""The most entry batches that one ``replicate`` call reads from storage. The number is small
+because the reads block the event loop."""
 
 
 def progress_of(raft: Raft, message: Message) -> Progress | None:
@@ -125,7 +126,8 @@ def on_append_accepted(raft: Raft, message: AppendAccepted) -> None:
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and snapshots.has_arrived(raft, progress):
-        # The follower needs another snapshot if the log was compacted in the meantime.
+        # Probe first: if the log was compacted during the transfer, the follower needs another
+        # snapshot.
         progress.become_probe()
     if advanced:
         if message.match > raft.log.commit:

@@ -86,9 +86,9 @@ class MembershipChange:
     deadline: int
     """The tick at which the leader stops waiting for answers."""
     index: Index | None = None
-    """The index of its first entry, once that is appended."""
+    """The log index of the change's first entry, or None until that entry is appended."""
     refusal: str | None = None
-    """The reason, as in ``RaftRefusal``, if it will never be appended."""
+    """Why the change was refused, as a ``RaftRefusal`` reason. None unless it was refused."""
 
     @property
     def is_pending(self) -> bool:
@@ -141,7 +141,8 @@ class Raft:
         """The answers in the current election or pre-vote, by voter."""
         self.transfer_election = False
         self.pre_vote_asked_at = 0
-        """The tick at which the latest pre-vote began. Only answers that carry it count."""
+        """The tick at which the latest pre-vote began. Answers echo the tick of their request, and
+        those with another tick are ignored."""
 
         self.now = 0
         """Ticks since start."""
@@ -154,9 +155,11 @@ class Raft:
         self.failover_ticks = 0
         """The ticks until an early campaign after losing the link to the leader, or 0 for none."""
         self.failover_used: tuple[NodeId, Term] = (NO_NODE, Term(0))
-        """The leader and term of the last early failover, which happens once for each pair."""
+        """The (leader, term) whose lost link last caused an early campaign. Losing the link to the
+        same leader in the same term does not cause another."""
         self.leader_heard = 0
-        """The tick of the leader's last message, or at which this server entered the term."""
+        """The tick at which this server last heard from the leader or, if later, entered the
+        term."""
         self.ignore_timeout_now_until = 0
         """Before this tick, a TimeoutNow may belong to an abandoned transfer and is ignored."""
 
@@ -184,7 +187,8 @@ class Raft:
         """Leader only: the membership change that waits for answers from its voters."""
         self.stuck_elapsed = 0
         self.stuck_mark = Index(0)
-        """Leader only: ``log.applicable`` when ``stuck_elapsed`` was last reset."""
+        """Leader only: the last index that was both committed and durable here when the leader last
+        made progress. ``stuck_elapsed`` counts the ticks for which entries have waited since."""
         self.uncommitted: deque[tuple[Index, int]] = deque()
         """Leader only: (last index, bytes) of its proposals beyond the commit index."""
         self.uncommitted_bytes = 0

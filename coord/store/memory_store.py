@@ -331,7 +331,8 @@ def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
         log,
         f"boot {disk.boot}" if disk.tells_boots else "",
         lambda tree: StateMachine(tree, options.limits),
-        # The simulator's checkers diagnose lost entries better than a refusal to start would.
+        # Start even if the log has lost entries. The simulator's checkers then report the loss,
+        # which says more than a failure to start.
         refuses_lost_entries=False,
     )
     space = SpaceGuard(

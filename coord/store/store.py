@@ -48,8 +48,8 @@ class StoreOptions:
     quota_bytes: int = MAP_BYTES // 4
     """Client writes are refused once the replicated data, excluding history, reaches this size."""
     map_bytes: int = MAP_BYTES
-    """The size of the tree's sparse memory map, before an allowance for history. The tree cannot
-    outgrow its map. The log's map is larger."""
+    """The size of the tree's LMDB memory map, which limits the size of the tree. Opening the store
+    adds room for history, and derives the log's larger map size from this value."""
     redo_half_bytes: int = REDO_HALF_BYTES
     """The size of each half of the redo file, a multiple of 4 KiB."""
     allow_remote_file_system: bool = False

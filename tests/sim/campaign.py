@@ -29,7 +29,7 @@ FIRST_SEED: Final = 1_000_000
 DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/sim")
 """The directories whose code, together with the seed, determines a run."""
 FAILURES_MAX: Final = 1_000
-"""A block stops after this many failures. It exceeds BLOCK so that every block runs to its end."""
+"""A block stops after this many failed seeds. The limit exceeds BLOCK, so no block stops early."""
 
 
 class Unclean(Exception):  # noqa: N818 (a refusal)

@@ -37,7 +37,8 @@ QUIET_MS_MIN: Final = 40
 QUIET_MS_MAX: Final = 240
 DOWN_MS_MAX: Final = 120
 PATIENCE_MS: Final = 400
-"""If no server reaches the chosen point within this time, any point but "start" will do."""
+"""If no server reaches the chosen point within this time, the next server to reach any point other
+than "start" is killed."""
 
 
 class Killer:
@@ -79,7 +80,8 @@ class Killer:
         raise Killed(point, power=self._stream.randrange(5) == 0)
 
     def _choose(self) -> None:
-        """Choose the next point and a delay. For an "answer" point, start snapshots to reach it."""
+        """Choose the next kill point and the delay before it applies. Only background work reaches
+        an "answer" point, so for one of those, have the servers take snapshots after the delay."""
         self._next = self._stream.choice(POINTS)
         quiet_us = self._stream.randrange(QUIET_MS_MIN, QUIET_MS_MAX) * US_PER_MS
         self._quiet_until_us = self._kernel.now_us + quiet_us

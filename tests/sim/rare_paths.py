@@ -38,8 +38,8 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("listed_names", "coord.node.gateway.reads.listings:LISTED_AT_ONCE", 2),
     ("listed_names", "coord.node.gateway.reads.listings:CHUNK_NAMES", 1),
 )
-"""Each row has a field of ``Knobs``, a constant, and the constant's value as a multiple of the
-knob. A knob of 0 leaves its constants unchanged. The two limits of the write window are lowered so
+"""Each row is (field of ``Knobs``, constant, factor). The constant is set to the field's value
+times the factor, unless the field is 0. The write window's two limits follow ``command_bytes`` so
 that they do not exceed the size of one log entry."""
 
 PROBES: Final = {
@@ -71,7 +71,8 @@ PATHS: Final = (
     "login refused",
     "role refused",
 )
-"""All rare paths. Those not in PROBES are counted by ``run``, ``member`` or ``invariants``."""
+"""The names of all rare paths. Those not in PROBES are counted by the simulator's modules ``run``,
+``member`` and ``invariants``."""
 
 _SCRYPT: Final = "coord.model.passwords:_derive"
 
@@ -84,7 +85,8 @@ def is_observer(node: Node) -> bool:
 
 @contextmanager
 def lowered(knobs: Knobs) -> Iterator[None]:
-    """Lower the thresholds, and replace scrypt, which takes 100 ms, with a fast hash."""
+    """Patch the constants in THRESHOLDS according to ``knobs``. Also replace scrypt, which takes
+    100 ms, with a fast hash."""
     with ExitStack() as stack:
         _replace(stack, _SCRYPT, lambda password, form: password_key(password, form.salt))
         for knob, target, factor in THRESHOLDS:

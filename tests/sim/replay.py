@@ -38,7 +38,8 @@ class Replay:
     accounts: dict[int, Accounts] = field(default_factory=lambda: {0: Accounts()})
     """Each version of the accounts, by the index of the entry that made it."""
     writers: dict[int, Identities] = field(default_factory=dict)
-    """Index → the identities in that entry's command."""
+    """Log index → the identities of the client that wrote the entry, as its command records
+    them."""
     last: int = 0
 
     def accounts_at(self, revision: int) -> Accounts:
@@ -46,7 +47,8 @@ class Replay:
         return self.accounts[max(index for index in self.accounts if index <= revision)]
 
     def proven_by(self, login: Login) -> Identities | None:
-        """Return the identities that a login proved, or None if it should have been refused."""
+        """Return the identities that the reference model gives this login, or None if it refuses
+        it."""
         return self.accounts_at(login.revision).login(login.scheme, login.credential)
 
     def is_open(self, session: int, revision: int) -> bool:

@@ -87,10 +87,12 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
         "fault_ms": 7_000,
         "faults": (
             Fault(300, "upgrade", "n3", pick=ONE),
-            Fault(900, "wipe", "n3"),  # It receives a snapshot from the older version.
+            # The upgraded n3 receives a snapshot from a server of the older version.
+            Fault(900, "wipe", "n3"),
             Fault(2_000, "upgrade", length_ms=600, pick=ALL),
             Fault(4_500, "kill", "leader"),
-            Fault(5_200, "wipe", "follower"),  # It receives old and new session rows.
+            # The wiped follower receives session rows in both the old and the new format.
+            Fault(5_200, "wipe", "follower"),
             Fault(6_200, "power-all"),
         ),
     },

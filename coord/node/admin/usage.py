@@ -31,12 +31,13 @@ if TYPE_CHECKING:
     from coord.store.tables.journal_rows import ChangeRow
 
 STEP_WORK: Final = 250
-"""Work between two pauses. A znode, a change, an ACL lookup and each KiB of a record count 1."""
+"""The units of work after which the job yields to the event loop. A znode, a change, an ACL lookup
+and each KiB of a record are one unit each."""
 _DELETED_WORK: Final = 4
 """The additional work of finding the last ACL of a deleted znode."""
 PAGE_WORK: Final = 10_000
 PAGE_BYTES: Final = 256 * KIB
-"""The bytes of paths on one page. The page ends with the path that reaches this."""
+"""A page ends once the total length of its paths reaches this."""
 
 Cursor = dict[str, Any]
 """The arguments that select a page."""
@@ -49,12 +50,14 @@ def usage_page(
     depth = integer_in("depth", arguments.get("depth", 1), 0, DEPTH_MAX)
     page = _Page(reader, path, depth, who)
     roots = yield from roots_of(reader, path, who)
-    # ``is_partial`` must not reveal whether znodes exist outside the client's grants.
+    # Decide this from the client's grants alone, so as not to reveal whether any znodes exist
+    # outside them.
     page.is_partial = roots != [path]
     following: Cursor | None
     if arguments.get("since") is None:
         start = cursor_of(arguments, path)
-        if start and not any(is_inside(start, it) for it in roots):  # Znodes would count twice.
+        # Continuing from a cursor outside the client's current grants could count znodes twice.
+        if start and not any(is_inside(start, it) for it in roots):
             raise BadArgumentsError("the user's roles have changed meanwhile; try again")
         after = yield from SubtreeWalk(reader, roots, who, STEP_WORK).page(start, page.add_znode)
         following = {"after": after} if after else {"since": 0, "until": reader().revision}
@@ -83,8 +86,8 @@ class _Page:
         self._who = who
         self._path_bytes = self._work = self._paused_at = 0
         self._readable: dict[str, bool] = {}
-        """Cached results of ``_may_read_history``. An ACL change can outdate them, but they are
-        used only for changes that are older than the page."""
+        """Cached results of ``_may_read_history``. An ACL change while this page is built outdates
+        them, so the page covers only revisions that existed when it was begun."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""
@@ -100,9 +103,11 @@ class _Page:
         return self._work >= PAGE_WORK or self._path_bytes >= PAGE_BYTES
 
     def add_history(self, since: int, skip: int, until: int) -> Steps[Cursor | None]:
-        """Read the revisions after ``since`` and up to ``until``, without the first ``skip``
-        changes of revision ``since`` + 1. None means the end."""
-        last = min(until, self._reader().revision)  # See ``_readable``.
+        """Count the history after revision ``since`` and up to ``until``, skipping the first
+        ``skip`` changes of revision ``since`` + 1. Return the next page's cursor, or None if this
+        is the last."""
+        # Leave out changes made while this page is built, for which ``_readable`` may be outdated.
+        last = min(until, self._reader().revision)
         while True:
             journal = self._reader().journal()
             rows = list(islice(journal.rows_after(since, last), JOURNAL_BLOCK_ENTRIES))

@@ -38,10 +38,11 @@ APPLY_BYTES_MAX: Final = 64 * KIB
 """Limits the size of the commands in a batch, because its results become visible in one
 uninterrupted step. A larger command is applied alone."""
 APPLY_CHANGES_MAX: Final = 1_000
-"""Limits a batch by its changes too, since a short command that ends a session can make 10,000."""
+"""Limits the znode changes in a batch. One short command that ends a session can delete 10,000
+ephemeral znodes."""
 FLUSHED_BYTES_MAX: Final = 256 * KIB
-"""With at most this many unflushed bytes, ``when_flushed`` leaves the flush to its callback.
-Flushing more without interruption would delay the event loop."""
+"""With at most this many unflushed bytes, ``when_flushed`` calls its callback at once, and the
+callback flushes them itself. Flushing more in one go would delay the event loop."""
 FLUSH_POLL_MS: Final = 2
 """How often an otherwise idle loop checks on a flush that runs on a thread."""
 APPLY_RETRY_MS: Final = 200
@@ -49,7 +50,8 @@ APPLY_FAILURES_TO_LEAVE: Final = 10
 """After this many consecutive failures to apply (2 s), the server disconnects its clients and, if
 it is the leader, transfers leadership."""
 APPLY_FAILURES_TO_END: Final = 150
-"""After 30 s of failed applies with free disk space, the server stops, to rebuild its tree."""
+"""After this many consecutive failures to apply (30 s), the server stops so that the next start
+rebuilds its tree. While disk space is short, it keeps retrying instead."""
 
 
 class Applier:

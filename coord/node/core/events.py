@@ -30,7 +30,7 @@ class DriverEvents(Protocol):
         ...
 
     def on_apply_stalled(self) -> None:
-        """The tree could not be written for a while."""
+        """Writing to the tree has failed ``APPLY_FAILURES_TO_LEAVE`` more times in a row."""
 
     def on_quorum(self, read_id: int) -> None:
         """Raft has confirmed the reads up to ``read_id``. Their index may not be applied yet."""

@@ -269,7 +269,8 @@ class Dispatcher:
             yield None
 
     def _serve_first(self, conn: Connection, burst: int) -> int:
-        """Serve the first queued request. ``burst`` and the result are as in ``_read``."""
+        """Serve the first queued request. ``burst`` is the bytes of unflushed replies so far, and
+        the result is the updated count."""
         xid, request, seq, acked, _ = conn.take_first()
         kind = type(request)
         if kind in READS or (kind is rq.Sync and not conn.needs_login):
@@ -333,5 +334,5 @@ def _needs_round(request: Any) -> bool:
         return bool(request.level == _LINEARIZABLE)
     if kind is rq.Watch:
         return request.resume is None
-    # A reconfig is checked against the version and the ACL of /zookeeper/config.
+    # A reconfig needs the latest /zookeeper/config, because it checks that znode's version and ACL.
     return kind is rq.Sync or kind is rq.ListWatch or kind is rq.Reconfig

@@ -50,8 +50,8 @@ def publish_members(ctx: ApplyContext, payload: bytes) -> None:
 
 
 def _servers(membership: Membership) -> bytes:
-    """One line per member. The result is empty if a member has an address that cannot be dialled,
-    unless a reconfig request added that member and it has not started yet (``election_port``)."""
+    """One line per member, or b"" if any member has an address that cannot be dialled. Members with
+    an ``election_port``, which a reconfig request added before they started, are not checked."""
     members = membership.members
     if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):
         return b""
@@ -62,7 +62,8 @@ def _servers(membership: Membership) -> bytes:
 def _line(member: Member, *, with_client: bool) -> str:
     host, _, port = member.peer.rpartition(":")
     role = "participant" if member.role is MemberRole.VOTER else "observer"
-    # coord has no election port, but parsers reject one that equals the peer port.
+    # coord has no election port, so make one up. Parsers of this line require it to differ from the
+    # peer port.
     beside = int(port) + 1 if int(port) < _PORT_MAX else int(port) - 1
     client = f";{member.client}" if with_client else ""
     return f"server.{member.id}={host}:{port}:{member.election_port or beside}:{role}{client}\n"

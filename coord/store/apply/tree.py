@@ -115,10 +115,10 @@ _MODES: Final = {
 }
 
 OLD_VALUE_BYTES: Final = 256 * KIB
-"""The bytes of replaced and deleted blobs (large values) that one batch reads for its watch events.
-Beyond this, blobs that are only on disk are listed in ``unread``, to be read on demand."""
+"""The most bytes of replaced and deleted blobs (large values) that one batch reads for its watch
+events. Further blobs that are only on disk are listed in ``Tree.unread`` and read on demand."""
 _LOADING_WEIGHT: Final = 16
-"""The cost, in units of ``acl_bytes``, of each byte of an ACL that must also be decoded."""
+"""Decoding an ACL is slow, so each byte to be decoded adds this much to ``Tree.acl_bytes``."""
 _ROLE_NEEDS: Final = {
     requests.CREATE: CREATE,
     requests.DELETE: DELETE,
@@ -199,8 +199,9 @@ class Tree:
         self.tables = tables
         self.limited = limited
         self.measured: tuple[bytes, int, int] | None = None
-        """The (root, znodes, bytes) of a subtree, counted in advance when the next operation
-        creates the subtree's quota stats znode."""
+        """The (root, znodes, bytes) of a subtree whose quota stats znode the next operation
+        creates. The subtree is counted beforehand, in steps, because the create itself cannot
+        pause."""
         self.packed_acl = b""
         """If not empty, an ACL in stored form that the next create or set_acl uses in place of its
         ``acl`` argument. Long ACLs are packed in advance (``long_acls``)."""
@@ -216,8 +217,8 @@ class Tree:
         self._prefixes = keys.cache
         self._last_parent = self._last_parent_key = self._last_parent_record = b""
         self._added_children = 0
-        """The creates (positive) or deletes (negative) that the record of ``_last_parent`` does not
-        reflect yet. Invariant: 0 between entries."""
+        """The change in the number of children of ``_last_parent`` that has not been written to its
+        record yet. Invariant: 0 between entries."""
         self.index = 0
         self.index_packed = bytes(8)
         self.wall_ms = 0
@@ -238,14 +239,16 @@ class Tree:
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
         self.acl_bytes = 0
-        """The bytes of ACLs processed. Above a limit, apply yields to the event loop and resets the
-        count, as even a short command can involve a large ACL. Copying ``limited`` counts too."""
+        """The bytes of ACLs processed, as a measure of work: even a short command can involve a
+        large ACL. Above a limit, apply yields to the event loop and resets the count. Copying the
+        set of quota roots also adds to it."""
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
         """The batch's creates minus its deletes."""
         self.tombstone_bytes = 0
-        """The batch's change to the size of the blobs that only history refers to."""
+        """The bytes by which this batch changed the total size of the blobs that only history
+        refers to."""
 
     # -- operations, with the arguments and results of coord.model.requests ------------------------
 
@@ -266,7 +269,8 @@ class Tree:
             _unpack_written(record)
         )
         end: int = PATH_AT + path_length
-        # The quick comparison fails for a WIDE record, whose path is at another offset.
+        # The first comparison is a shortcut. A record with the WIDE flag has its path at another
+        # offset, so ``is_at`` decides.
         if record[PATH_AT:end] != raw and not is_at(record, raw):
             raise NoNodeError(path)
         acl = b""
@@ -309,7 +313,8 @@ class Tree:
         QuotaExceeded, Limit (ephemerals per session).
         """
         form = _MODES.get(mode)
-        if form is None:  # Gateways propose only the modes that they know.
+        # Gateways propose only modes that they know, so a newer release wrote this entry.
+        if form is None:
             raise NewerFormatError(
                 f"entry {self.index} has create mode {mode}, which this version does not support:"
                 " upgrade coord"
@@ -344,7 +349,8 @@ class Tree:
             quotas.check_room(self, raw, 1, length)
         session = self._claim(key, raw) if form.ephemeral else 0
         self._added_children += 1
-        # A new quota counts its subtree, which can include this parent.
+        # Only a transaction defers the parent's update, and not for a quota znode: a new quota
+        # measures its subtree, which can include this parent.
         if self.counted is None or raw.startswith(_QUOTAS):
             self.write_parent()
         index, now = self.index_packed, self.wall_packed
@@ -406,7 +412,8 @@ class Tree:
         record = self.nodes.load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
-        if len(record) > acls.STEP_BYTES:  # Counted here too, since ``require`` may not follow.
+        # Count a long record's bytes here, because not every caller goes on to ``require``.
+        if len(record) > acls.STEP_BYTES:
             self.acl_bytes += len(record)
         return key, record
 
@@ -515,7 +522,9 @@ class Tree:
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
             return  # The open ACL is stored with length 0.
         who = self._caller()
-        if authorization.is_superuser(who):  # Includes the server's own writes, which cannot pause.
+        # The server's own writes count as a superuser's. They must return here, because they cannot
+        # pause to load an ACL.
+        if authorization.is_superuser(who):
             self.acl_bytes += len(record)
             return
         packed = packed_acl_of(record)
@@ -538,7 +547,9 @@ class Tree:
         if kind == requests.CREATE:
             form = _MODES.get(arguments[3])
             if form is not None and form.sequential:
-                path += "0"  # A sequential /app becomes a sibling of /app.
+                # With its suffix, a sequential /app is a sibling of /app, so a grant on /app does
+                # not cover it.
+                path += "0"
             elif authorization.leads_to_grant(path, who) and self.nodes.load(
                 self.keys.key(path.encode())
             ):
@@ -582,7 +593,8 @@ class Tree:
     def _parent(self, parent: bytes, wanted: int, path: str) -> bytes:
         """Load the parent of ``path``, and check that the client has ``wanted`` on it."""
         self._select_parent(parent)
-        if not self._added_children:  # Otherwise the previous operation has passed these checks.
+        # Within a series of creates or deletes under one parent, only the first needs these checks.
+        if not self._added_children:
             record = self.nodes.load(self._last_parent_key)
             if record is None or not is_at(record, self._last_parent):
                 raise NoNodeError(f"the parent of {path} does not exist")
@@ -650,7 +662,8 @@ class Tree:
     def _set_special(
         self, path: str, key: bytes, record: bytes, stamped: bytes, value: bytes | None
     ) -> tuple[bytes]:
-        """Complete a ``set`` if the znode has a flag, or the new value is null or needs a blob."""
+        """The slow path of ``set``, for a znode with flags (such as BLOB or TTL) and for a new
+        value that is null or too large to store in the record."""
         data = value or b""
         length = len(data)
         if length > self.bounds.value_bytes:

@@ -134,8 +134,8 @@ class Overlay:
 
 
 def _end_of_match(rows: Rows, keys: list[bytes], at: int) -> int:
-    """The first position from ``at`` on where ``keys`` and ``rows`` differ. At most STEP_KEYS keys
-    are compared."""
+    """Compare the keys of ``rows`` with ``keys[at:]``, and return the index in ``keys`` after the
+    last match. Stop at the first difference, or after STEP_KEYS keys."""
     limit = min(len(keys), at + STEP_KEYS)
     for key, _ in rows:
         if at == limit or key != keys[at]:

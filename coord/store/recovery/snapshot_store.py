@@ -82,8 +82,8 @@ class SnapshotStore:
         self._sent: set[bytes] = set()
         """Checksums of the snapshots that were read for sending since the last ``_prune``."""
         self._sent_before: set[bytes] = set()
-        """The previous value of ``_sent``. These snapshots count as in use until the next
-        ``_prune``."""
+        """The value of ``_sent`` before the last ``_prune``. These snapshots still count as being
+        sent until the next ``_prune``."""
         self._received: set[bytes] = set()
         """Checksums of the snapshots for which chunks have arrived since the last ``_prune``."""
         self._waiting: Callable[[], None] | None = None
@@ -98,7 +98,8 @@ class SnapshotStore:
 
     def _sizes(self) -> tuple[int, int]:
         env = self._recovery.env
-        with suppress(*env.failures):  # The code that applies entries handles a bad tree.
+        # If the tree is unreadable, keep the last size. Applying entries will report the failure.
+        with suppress(*env.failures):
             self._tree_bytes = env.used_bytes()
         return self._kept[0].length if self._kept else 0, self._tree_bytes + env.unflushed_bytes
 
@@ -245,8 +246,8 @@ class SnapshotStore:
     def _put_off(self) -> None:
         """After a failed snapshot, delay the retry until the log has grown by ``log_bytes_min``.
 
-        There is no delay if space is short. A full disk refuses writes, so the log would never grow
-        that much.
+        If the disk has no room for a snapshot, no delay is set. A full disk refuses writes, so the
+        log would never grow that much.
         """
         grown = self._log.log_bytes() + self._policy.log_bytes_min
         self._retry_at_bytes = 0 if self._shortage() else grown
@@ -394,8 +395,8 @@ class SnapshotStore:
             return meta
         try:
             if storage.arrived(meta.checksum) != meta.length:
-                # Local snapshots can be taken while the installation waits for log writes, and
-                # ``_prune`` then deletes a received file that has stopped growing.
+                # This can happen: while the installation waits for log writes, a local snapshot can
+                # run ``_prune``, which deletes received files that have stopped growing.
                 raise CorruptionError("the received snapshot is missing or incomplete")
             storage.sync(meta.checksum)
             metadata = storage.verify(meta)

@@ -16,7 +16,8 @@ from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
 Undo = defaultdict[BehindTable, Layer]
-"""The value that ``fresh`` held before the first write, by table and key."""
+"""By table and key, what the table's ``fresh`` dictionary held before a multi first wrote that
+key."""
 _UNWRITTEN: Final = b""
 """Marks a key in ``Undo`` that was not in ``fresh``. No real record is empty."""
 

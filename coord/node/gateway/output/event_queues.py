@@ -34,19 +34,19 @@ if TYPE_CHECKING:
 
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
-"""The memory limit for all undelivered events. Above it, applying the log stops and full sockets
-are written to anyway, so that a client that does not read is disconnected."""
+"""The memory limit for all undelivered events. Above it, the queues are *full*: applying the log
+stops, and events are written even to congested sockets, so that a client that does not read
+overflows its send buffer and is disconnected."""
 HOLD_MS: Final = 50
-"""When applying the log has been stopped this long, the connections that are furthest behind are
-closed."""
+"""When the queues have been full for this long, the connections with the most queued are closed."""
 SPARED_BYTES: Final = 1 * MIB
 SPARED_MS: Final = 500
-"""Until applying the log has been stopped this long, only connections with more than SPARED_BYTES
-queued are closed, because short queues usually drain in time."""
+"""For this long after the queues become full, only connections with more than SPARED_BYTES queued
+are closed, because short queues usually drain in time."""
 CLOSED_AT_ONCE: Final = 200
 BEHIND_BYTES: Final = 8 * MIB
-"""When a connection's queued events exceed this size, its watch streams switch to replaying
-history."""
+"""When a connection's queued events exceed this size, its watch streams stop receiving live events
+and catch up from history instead."""
 _SHARE_BYTES: Final = 300
 _FEED_BYTES: Final = 100
 
@@ -69,7 +69,7 @@ class _Queue:
     def __init__(self, revision: int) -> None:
         self.shares: list[tuple[Publication, Heard]] = []
         self.size = 0
-        """The memory that ``shares`` keeps alive."""
+        """The bytes of memory that ``shares`` refers to."""
         self.frames: Iterator[tuple[int, Frame]] | None = None
         """The remaining frames of the first share, after ``event``."""
         self.event: tuple[int, Frame] = (0, b"")
@@ -82,7 +82,7 @@ class _Queue:
         """The client has been sent all events up to this revision."""
         self.is_closing = False
         self.closed_at = 0
-        """The revision at which ``is_closing`` was set."""
+        """The tree's revision when ``is_closing`` was set."""
 
     @property
     def is_empty(self) -> bool:
@@ -130,7 +130,8 @@ class EventQueues:
         return self._matching is not None
 
     def begin_matching(self, first: int, may_hear: Callable[[Connection], bool]) -> None:
-        """Hold the replies to the possible recipients of the batch that starts at ``first``."""
+        """Queue the replies of each connection for which ``may_hear`` is true, while the batch that
+        starts at revision ``first`` is matched against the watches."""
         self._matching = (first, may_hear)
         self._update()
 
@@ -140,12 +141,14 @@ class EventQueues:
         self._update()
 
     def has_queue(self, conn: Connection) -> bool:
-        """Whether a new event must be added here, because it could overtake queued ones."""
+        """Whether the connection has a queue. If so, new events must be queued too, to keep
+        order."""
         return conn in self._queues
 
     def is_far_behind(self, conn: Connection) -> bool:
-        """Whether a connection's streams should switch to replaying history. They cannot while a
-        reply is queued, because it would overtake the replayed events."""
+        """Whether a connection's watch streams should stop receiving live events and catch up from
+        history. They cannot while a reply is queued, which would overtake the events from
+        history."""
         queue = self._queues.get(conn)
         return queue is not None and queue.size > BEHIND_BYTES and not queue.replies
 
@@ -153,8 +156,9 @@ class EventQueues:
         """Whether a closed connection must still get the events of the batch that starts at
         ``first``.
 
-        It must if its last replies may reflect that batch. Its watches are dropped gradually by a
-        job, so they can also match later batches, but those events would have gaps.
+        It must if the batch was applied before the close, because its last replies may reflect the
+        batch. It must not get later batches: a job removes its watches gradually, so it would
+        receive only some of their events.
         """
         queue = self._queues.get(conn)
         return queue is not None and first <= queue.closed_at
@@ -221,8 +225,9 @@ class EventQueues:
     # --- connections ----------------------------------------------------------------------------
 
     def revision_of(self, conn: Connection) -> int | None:
-        """Return the highest revision that a reply may report if it bypasses the queue, or None if
-        the connection's output does not have to wait for events."""
+        """Return the revision up to which the client has been sent all its events, or None if its
+        output does not have to wait for events. A reply that bypasses the queue must not report a
+        later revision."""
         queue = self._queues.get(conn)
         if queue is not None and not queue.is_empty:
             return queue.revision
@@ -235,7 +240,7 @@ class EventQueues:
         until the scheduler's time slice ends.
 
         Returns False if the connection has no events that its output must wait for. ``newest`` is
-        the argument of ``Replies.flush``.
+        the newest revision that the replies in the outbox can reflect, or None for the current one.
         """
         queue = self._queues.get(conn)
         revision = None if conn.phase is Phase.CLOSED else self.revision_of(conn)

@@ -104,7 +104,8 @@ class LongReads:
     def _children(self, conn: Connection, xid: int, request: rq.Children) -> Steps[None]:
         yield from self._tree.reader.load_acl(request.path)
         limit = page_size(request)
-        # This reference keeps the list alive, so that other requests can share it.
+        # ``_listings`` refers to a listing weakly. This variable keeps it alive while the job runs,
+        # so that other requests can share it.
         listing: Listing | None = None
         while True:
             reader, stat = self._reads.directory(conn, request)
@@ -157,7 +158,8 @@ class LongReads:
                 pieces.append(packed_strings(part)[INT.size :])
             if len(sorted_pages) > 1:
                 yield
-        if not conn.is_zookeeper:  # The HTTP API sends this request to list a session's locks.
+        # Native connections get here when the HTTP API lists a session's locks.
+        if not conn.is_zookeeper:
             paths = [path for part in parts for path in part if path in found.paths]
             self._replies.reply(conn, xid, (paths,))
             return
@@ -185,7 +187,7 @@ class LongReads:
 def _packed_in_steps(
     parts: Iterator[tuple[Acl, ...]], count: int, is_zookeeper: bool
 ) -> Steps[Any]:
-    """The entries of a reply, in the encoding of its protocol."""
+    """Encode the ``count`` entries of an ACL for a ZooKeeper or native reply, one part per step."""
     pieces: list[bytes] = []
     yield
     for part in parts:
