@@ -194,7 +194,7 @@ class AppClient:
                 await asyncio.sleep(min(pause_s, HURRY_MS / 1_000))
 
     def hurry(self) -> None:
-        """Limit all pauses, including the current one, to HURRY_MS. Called after the faults."""
+        """Limit the pauses between operations, including the current pause, to HURRY_MS."""
         if not self.vanished:
             with self._loop.turn():
                 self._hurried.set()

@@ -51,7 +51,7 @@ DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 MORE_FAULTS: Final = ("tree-lost", "count")
 """Kinds that ``drawing`` adds to some plans, from a separate random stream."""
 LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
-"""Kinds that ``drawing`` adds for features that level 1 lacks."""
+"""Kinds of fault that exercise the features of level 2. ``drawing`` adds them to some plans."""
 ROLES: Final = ("any", "leader", "follower", "learner")
 """The values of ``Fault.who``, which can also name a server, such as ``n1``. If no server matches,
 the fault targets a random one."""

@@ -1,9 +1,10 @@
 """Lists the znodes of a subtree that changed after a revision, with their former and current
 states.
 
-The server does not remember what it has listed, so a znode can appear on several pages. Its first
-appearance has its state at the revision that was asked for. A page is empty while a large entry is
-being decoded.
+The result is paged. The server keeps no record of earlier pages, so a znode that changed several
+times can appear on several. Only its first appearance gives its former state as of the requested
+revision. Decoding a large journal row can take several requests, which may return empty pages. The
+listing ends only when ``next`` is None.
 """
 
 from __future__ import annotations

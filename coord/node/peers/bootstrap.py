@@ -4,12 +4,13 @@ A cluster is bootstrapped only when all initial members are reachable and empty.
 already belongs to a cluster prevents a second bootstrap. Otherwise, wiped servers could form a new,
 empty cluster beside the existing one, and both would accept writes and grant the same locks.
 
-Each initial member decides independently from the others' hellos (handshake messages), and all
-reach the same result: the first membership is the configured one plus each member's incarnation,
-and the cluster id is its hash. Bootstraps from different data directories therefore produce
-clusters that reject each other. An initial member that crashed before writing anything recognises
-the cluster when it returns with the same incarnation. Any other empty server waits for the leader
-to add it as a learner.
+Each initial member decides on its own, using the others' hellos (handshake messages), and all reach
+the same result. The first membership is the configured members with their incarnations, and the
+cluster id is the hash of that membership. A bootstrap with any other set of data directories
+therefore gets another cluster id, and the two clusters reject each other. If an initial member
+crashes before it has stored the result, it finds its incarnation in the first membership after the
+restart and completes the same bootstrap. Any other empty server waits for the leader to add it as a
+learner.
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored. Those servers dial the initial members, so an empty server listens for a discovery period

@@ -86,5 +86,6 @@ class ApplyLimits:
     ephemerals_per_session: int = LEVEL_1_EPHEMERALS_MAX
     writes_in_flight: int = limits.WRITES_IN_FLIGHT_MAX
     feature_level: int = FEATURE_LEVEL
-    """The highest feature level that this server supports. Members may differ in this value,
-    because an entry that sets a higher level raises NewerFormatError instead of being applied."""
+    """The highest feature level that this server supports. Unlike the other limits, it may differ
+    between members without making their trees diverge, because a server raises NewerFormatError
+    instead of applying an entry that sets a level above its own."""

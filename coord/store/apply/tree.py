@@ -133,8 +133,8 @@ _ROLE_NEEDS: Final = {
 class Tree:
     """The tree as the current batch of commands sees and changes it.
 
-    Before each command, the apply loop sets the entry's ``index``, timestamps, ``session`` and
-    ``who`` (the client's identities).
+    Before each command, the apply loop sets this object's ``index``, timestamps, ``session`` and
+    ``who`` (the client's identities) from the entry.
 
     ``changes`` collects the whole batch's changes for watchers, and ``row`` the current entry's
     packed changes for the journal. ``limited`` holds the roots of the subtrees with a quota.

@@ -122,10 +122,10 @@ class SnapshotStore:
     def should_take(self) -> bool:
         """Whether a snapshot is due.
 
-        It is due when the log's growth exceeds the policy's threshold or a quarter of
-        ``SpaceGuard.headroom_bytes``, when space is short and a new snapshot would be smaller than
-        the newest, or when ``_note_level`` has asked for one. After a failure, ``_put_off`` delays
-        the next attempt.
+        It is due when the log's growth exceeds the policy's threshold or a quarter of the spare
+        disk space, when space is short and a new snapshot would be much smaller than the newest, or
+        when the feature level was raised without a barrier (see ``_note_level``). After a failure,
+        ``_put_off`` delays the next attempt.
         """
         grown, space = self._log.log_bytes(), self._space
         self._note_level()

@@ -310,8 +310,8 @@ class Attachments:
             self._attach(pending, applied, last_seq)
 
     def _not_attached(self, session: int) -> None:
-        """Fail all pending attaches of a session, after an applied attach found that it has
-        ended."""
+        """Fail all handshakes that wait to attach this session. Called when applying an attach
+        entry shows that the session has ended."""
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._take(key)
             self._forwarder.note_progress()

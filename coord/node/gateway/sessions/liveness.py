@@ -164,9 +164,9 @@ class Liveness:
         """Handle a stall of this process that lasted longer than an election timeout.
 
         Another leader may have been elected meanwhile and may have expired sessions. This server
-        therefore stops expiring sessions until it is known to lead again. If its last
-        acknowledgement is too old, it closes its ZooKeeper connections before answering their
-        queued pings.
+        therefore stops expiring sessions until it is known to lead again. If no leader has
+        acknowledged its session heartbeats for half a grace period, this server also closes its
+        ZooKeeper connections, so that the pings that arrived during the stall go unanswered.
         """
         self._set_cut_off(self._heartbeats.is_cut_off(self._clock.monotonic_ms()))
         self.expiry.deactivate()
