@@ -15,7 +15,8 @@
 
 # Long tests:
 #
-#   make test-long        simulation sweeps, the browser, other languages' clients and fault tests
+#   make test-long        simulation sweeps, upgrades, the browser, other languages' clients and
+#                         slow cluster tests
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
 #   make test-newest      the unit tests on conda-forge's newest Python; needs micromamba and gcc
 #   make sim              SCHEDULES=8000 new simulated schedules, line coverage and planted bugs;

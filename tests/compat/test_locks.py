@@ -22,6 +22,7 @@ from tests.compat.servers import Server
 pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", ["released server", "current server"])
 async def test_clients_exclude_each_other(released_source, version, tmp_path):
     """Released clients also rejoin the queue after a handover has skipped them."""

@@ -16,7 +16,7 @@ from tests.compat.releases import CURRENT, check_out, for_releases, releases
 from tests.compat.servers import Server
 from tests.polling import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.xdist_group("compat")]
 LONG_NAME = "/" + "n" * 1_000
 
 
@@ -64,10 +64,7 @@ async def roll_back(server, release, source):
 
 
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize(
-    "end",
-    [*(pytest.param(it, marks=pytest.mark.long) for it in (Server.stop, Server.kill)), reboot],
-)
+@pytest.mark.parametrize("end", [Server.stop, Server.kill, reboot])
 async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path):
     """After a crash, 0.2.0 replayed a lock waiter as a failed write, and lost the guarded one."""
     with Server(tmp_path / "data") as server:
@@ -84,7 +81,6 @@ async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path
         await roll_back(server, release, released_source)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
 async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_path):
     """A restored or imported directory has its level in the first snapshot, and not in the log."""
@@ -104,7 +100,6 @@ async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_p
         await roll_back(server, release, released_source)
 
 
-@pytest.mark.long
 @for_releases(lambda release: release.name == "0.2.0")
 @pytest.mark.parametrize("is_misapplied", [False, True])
 async def test_data_that_0_3_left_after_a_crash(release, released_source, is_misapplied, tmp_path):
@@ -129,7 +124,6 @@ async def test_data_that_0_3_left_after_a_crash(release, released_source, is_mis
         await roll_back(server, release, released_source)
 
 
-@pytest.mark.long
 @for_releases(lambda release: release.feature_level < FEATURE_LEVEL)
 async def test_rollback_of_followers(release, released_source, tmp_path):
     """One server cannot replay its log without a leader. The others refuse it, and ``coord status``
