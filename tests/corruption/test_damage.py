@@ -37,8 +37,10 @@ class _Wrong(Exception):  # noqa: N818 - what the control waits for
 
 
 @pytest.mark.uncompiled
-def test_without_checks_the_trials_find_wrong_answers() -> None:
+def test_without_checks_the_trials_find_wrong_answers(monkeypatch) -> None:
     """The control: a store that believes what it reads is caught."""
+    # Without checks, some damage makes the store hang. That is not the outcome sought here.
+    monkeypatch.setattr("tests.corruption.trial.PATIENCE_S", 10.0)
 
     def judge(outcome: Outcome) -> None:
         if outcome.problem.startswith("wrong"):
