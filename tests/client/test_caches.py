@@ -178,6 +178,7 @@ async def test_compacted_history_becomes_one_update(monkeypatch):
             assert not cache.is_stale
 
 
+@pytest.mark.long
 @pytest.mark.integration
 async def test_restored_cluster_takes_back_lost_writes(tmp_path):
     """The cache has seen a transaction that the backup lacks."""

@@ -77,6 +77,7 @@ async def refused(client: Client, *, wanted: bool) -> None:
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.long
 async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
     """Nobody ends, nobody loses anything."""
     for node in cluster.nodes.values():

@@ -6,6 +6,8 @@ import asyncio
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from coord.model.znode import CreateMode
 from coord_client import Client
 from tests.integration.conftest import MakeCluster
@@ -50,6 +52,7 @@ async def _grow_again(cluster: Cluster, revision: int) -> None:
     await same_state(cluster)
 
 
+@pytest.mark.long
 async def test_a_cluster_comes_back_from_a_backup(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -70,6 +73,7 @@ async def test_a_cluster_comes_back_from_a_backup(
     await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
 
 
+@pytest.mark.long
 async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster) -> None:
     """Two disks are lost; the third has all that was acknowledged while it was up."""
     cluster = make_cluster(3)

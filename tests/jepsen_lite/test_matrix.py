@@ -153,6 +153,7 @@ def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRu
     assert go(ledger, tmp_path / "out", CELLS, at_once=3) == []
 
 
+@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.timeout(120)
 @pytest.mark.xdist_group("jepsen")

@@ -102,6 +102,7 @@ def wait_gone(client, path):
         assert gone.wait(30), path
 
 
+@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("kazoo")
 def test_sessions_containers_and_ttls_go_on(tmp_path, target):

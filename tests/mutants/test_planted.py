@@ -146,6 +146,7 @@ def test_the_documentation_lists_the_figures() -> None:
     assert ledger.table() in Path(__file__).with_name("README.md").read_text()
 
 
+@pytest.mark.long
 @pytest.mark.simulation
 @pytest.mark.timeout(300)
 def test_the_lines_run_where_nothing_fails() -> None:

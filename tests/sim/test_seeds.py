@@ -122,6 +122,7 @@ def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
         assert struck >= len(SEEDS) // 5, kind
 
 
+@pytest.mark.long
 @pytest.mark.simulation
 def test_a_run_is_a_function_of_its_seed() -> None:
     """A seed gives the same trace hash in processes with different ``PYTHONHASHSEED`` values."""

@@ -136,6 +136,7 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
         assert [user["name"] for user in await two.admin.users()] == names
 
 
+@pytest.mark.long
 @pytest.mark.integration
 def test_lockout_recovery_and_restore(tmp_path):
     """The manual's procedure works, and accounts survive a crash, a backup and a restore."""
