@@ -191,8 +191,9 @@ class Specimen:
         return sorted((self.directory / SNAPSHOTS).glob("*.snapshot"))
 
     def copy(self, work_dir: Path) -> int:
-        """A sound directory of its own at ``work_dir``, whose process was killed: what the log
-        wrote last lies in its redo file alone. Returns where the newest commit begins there."""
+        """Create an undamaged copy at ``work_dir``, as a killed server would leave it: the log's
+        last commits are only in the redo file. Returns the offset of the newest commit in that
+        file."""
         shutil.rmtree(work_dir, ignore_errors=True)
         shutil.copytree(self.directory, work_dir)
         env = open_log(
