@@ -19,6 +19,7 @@ from coord.agent.tasks import Report
 from coord.cli.agent.config import load
 from coord.model.errors import ConfigError
 from coord_client import connect
+from coord_client.recipes import LeaderElection
 from tests.polling import until
 
 
@@ -226,6 +227,33 @@ async def test_a_leader_that_kept_its_role_claims_it_again_only_after_another(pa
     await a.stop()
 
     assert a.ran == ["gain", *["gain"] * is_replaced, "standby"]
+
+
+async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
+    """Until the host is elected again, its own gain would make it a second primary."""
+    a, b = await pair.start("gain")
+    await until(lambda: a.ran)
+    b.file("gain").touch()
+    a.cut_off()
+    await until(b.file("began").exists)
+    async with connect(pair.cluster.hosts) as other:
+        election = LeaderElection(other, "/db", "c")
+        stopping = asyncio.create_task(b.stop())
+        leadership = await election.campaign()
+        b.file("gain").unlink()
+        await stopping
+        pair.heal()
+        while await election.contenders() != ["c", "a"]:
+            await asyncio.sleep(0.01)
+
+        assert await other.exists("/db/late")
+        await leadership.release()
+        while await other.exists("/db/late"):
+            await asyncio.sleep(0.01)
+    await until(lambda: a.ran[1:])
+    await a.stop()
+
+    assert a.ran == ["gain", "gain"]
 
 
 @pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.long)])

@@ -64,6 +64,9 @@ class Commands:
         """Set from a gain until the loss."""
         self._has_role = False
         self._gains = 0
+        self._gain_token = 0
+        """The token of the leadership under which the last --on-gain was queued."""
+        self._resumed = asyncio.Event()
         self._is_late = False
         """Whether the last --on-gain ended at a time when another host may have been leading."""
         self._last: asyncio.Task[None] | None = None
@@ -91,7 +94,7 @@ class Commands:
 
     def gain(self, hold: Hold) -> None:
         """This host has become the leader, or has to claim that role again."""
-        self._hold, self._has_role = hold, True
+        self._hold, self._has_role, self._gain_token = hold, True, hold.token
         self._gains += 1
         if (command := self.settings.on_gain) is None:
             return
@@ -111,6 +114,7 @@ class Commands:
         """The leadership is confirmed again. See Resource.resume."""
         if self._hold is not None:
             self._hold, self._is_late = hold, False
+            self._resumed.set()
             if was_replaced:
                 self.gain(hold)
 
@@ -191,9 +195,15 @@ class Commands:
             with contextlib.suppress(CoordError), contextlib.closing(client.watch(znode)) as stream:
                 await stream.wait_established()
                 while True:
-                    if stat := await client.exists(znode, timeout_s=math.inf):
+                    stat = await client.exists(znode, timeout_s=math.inf)
+                    if not self._is_confirmed():
+                        # This host only kept its role. The request may be for another leader.
+                        self._resumed.clear()
+                        await self._resumed.wait()
+                        continue
+                    if stat:
                         await client.delete(znode, version=stat.version)
-                        if self._hold is not None and stat.mzxid > self._hold.token:
+                        if self._hold is not None and stat.mzxid > self._gain_token:
                             text = "the --on-gain command of a former leader has ended only now"
                             self._report.warning("late_gain", f"{text}; running it here again")
                             self.gain(self._hold)
