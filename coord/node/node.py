@@ -90,7 +90,8 @@ class Node:
         audit: Audit | None = None,
         host: Host = NO_HOST,
     ) -> None:
-        """``stopwatch`` measures time slices, by default with ``clock``."""
+        """``stopwatch`` returns the time in milliseconds. The scheduler uses it to limit how long a
+        job runs. The default is the monotonic time of ``clock``."""
         self.settings = settings
         self.store = store
         self.clock = clock
@@ -199,7 +200,8 @@ class Node:
     def woke_after_stall(self, gap_ms: int) -> None:
         """Discard leadership and timing state after the process did not run for ``gap_ms``.
 
-        Another leader may have been elected meanwhile, so this precedes any queued input.
+        Another leader may have been elected meanwhile, so this must be called before any input that
+        arrived during the pause is handled.
         """
         del gap_ms
         self.liveness.slept()
@@ -207,7 +209,8 @@ class Node:
         self.driver.wake()
 
     def _on_ticks(self, count: int) -> None:
-        # Check once per tick, because the store measures the disk after a number of checks.
+        # Call ``check_space`` for skipped ticks too. The store measures free disk space only once
+        # in a fixed number of calls, so fewer calls would delay the measurement.
         for _ in range(count):
             self.gateway.window.check_space()
         self.driver.tick(count)
@@ -252,9 +255,9 @@ class Node:
     # --- GatewayEvents --------------------------------------------------------------------------
 
     def on_requests(self) -> None:
-        """Requests have arrived. An idle server skips ticks, so resume them: their lateness
-        measures the event loop's lag. Also refresh the cached time, which is recorded as the
-        requests' arrival time."""
+        """Called when client requests arrive. An idle server's timer skips ticks, so make it fire
+        on every tick again: the server measures the event loop's lag by how late the timer fires.
+        Also refresh the cached time, which is recorded as the requests' arrival time."""
         if not self.ticker.is_roused:
             self.liveness.read_clock()
             self.ticker.rouse()
@@ -271,7 +274,8 @@ class Node:
     # --- DriverEvents ---------------------------------------------------------------------------
 
     def on_flush(self) -> None:
-        """Pass on the queued commands, and request a read index if any reads wait for one."""
+        """Send the queued commands to the leader, and request a read index if any reads need
+        one."""
         if self.forwarder.commands:
             self.forwarder.flush()
         if self.rounds.is_wanted:
@@ -332,7 +336,8 @@ class Node:
         self.liveness.expiry.activate()
 
     def on_transfer(self, term: Term) -> None:
-        """Record the reason for the next change of leader."""
+        """Record that this server began a leadership transfer, so that the next change of leader is
+        attributed to the transfer."""
         self.leaders.handing_over(term)
 
     def on_installed(self) -> None:

@@ -83,8 +83,8 @@ class PeerRouter:
 
     def on_link_lost(self, peer: NodeId) -> None:
         """Report the loss to Raft, which starts a fast failover if the peer was the leader."""
-        # Give Raft the ticks that passed while the timer slept. If they came later, they would
-        # shorten the delay before this server campaigns.
+        # First give Raft the ticks that the idle timer has skipped. ``link_lost`` may start a
+        # countdown to a campaign, and old ticks delivered afterwards would shorten it.
         self._ticker.check()
         self._ticker.rouse()
         self.linked.discard(peer)

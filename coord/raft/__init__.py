@@ -11,10 +11,10 @@ The driver's contract
 2.  Call ``tick`` for every 20 ms (see ``ticks_to_deadline``) and ``step`` for each incoming
     message. After a pause longer than the election timeout, call ``woke_after_stall`` before
     passing any queued input.
-3.  After each batch of input, call ``ready()`` if ``has_ready()`` is true. The reports below are
-    input too. One Ready holds everything except a backlog of committed entries, which may wait
-    for the next ``applied``. Larger batches are cheaper: each Ready needs one log write, one
-    message per peer and one apply.
+3.  After each batch of input, call ``ready()`` if ``has_ready()`` is true. Calls such as
+    ``persisted`` and ``applied`` count as input. One Ready holds all pending output, except that a
+    backlog of committed entries may be held back until the next ``applied``. Larger batches are
+    cheaper: each Ready needs one log write, one message per peer and one apply.
 4.  Send ``messages`` immediately, so that replication overlaps with the leader's disk write.
 5.  Write ``entries`` (truncating from ``entries[0].first``), ``hard_state`` and
     ``appended_membership`` in one durable transaction, in Ready order. Several writes may be in
@@ -22,7 +22,8 @@ The driver's contract
     is false, skip this step.
 6.  Send ``messages_after`` only when that Ready and all earlier ones are durable.
 7.  Apply ``committed`` in order, then call ``applied(index)``. These entries are locally durable,
-    delivered once and never revoked. Delivery pauses after a few thousand unreported entries.
+    delivered once and never revoked. Delivery pauses while a few thousand entries have not been
+    reported as applied.
 8.  Serve the reads of a ``ReadState`` once its index is applied. Reads in ``reads_dropped`` will
     never be confirmed: fail them or request them again.
 9.  An outgoing ``InstallSnapshot`` has no data. Add ``size`` bytes at ``offset`` from the file

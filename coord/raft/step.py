@@ -70,8 +70,9 @@ def _raise_term(raft: Raft, message: Message) -> bool:
 def _answer_stale(raft: Raft, message: Message) -> None:
     """Tell a leader or candidate of an older term about the current term.
 
-    This server cannot follow an older leader, and that leader's followers ignore this server's
-    campaigns. Without an answer, this server could stay excluded indefinitely.
+    This server cannot follow a leader of an older term, and that leader's followers ignore this
+    server's campaigns, so this server could stay excluded indefinitely. The answer carries the
+    higher term, which makes that leader step down.
     """
     if isinstance(message, (*_FROM_LEADER, VoteRequest)):
         raft.send(HeartbeatResponse(message.frm, raft.id, raft.incarnation, raft.term, 0))

@@ -1,4 +1,5 @@
-"""Workloads with large requests and with logins. See ``rare_paths`` for what counts as large."""
+"""Simulated clients that use feature level 2: ``Bulk`` sends large requests, and ``User`` logs in.
+``rare_paths`` lowers the server's size thresholds, so modest requests count as large."""
 
 from __future__ import annotations
 
@@ -30,15 +31,15 @@ WIDE: Final = "/wide"
 NAMES: Final = ("a", "m" * 481, "n" * 2_000)
 """Names of znodes below WIDE. From feature level 2, a name can have more than 480 bytes."""
 GROUP: Final = 9
-"""The number of znodes in one transaction. It exceeds the lowered thresholds for operations and
-listed names (see ``rare_paths``), so the server works in steps."""
+"""The number of znodes in one transaction. It exceeds the thresholds, as lowered by ``rare_paths``,
+above which the server applies a transaction or lists children in several steps."""
 TEAM_PATHS: Final = ("/team", "/team/a", "/team/b")
 USERS: Final = ("ann", "bob")
 
 
 def setup(programs: tuple[str, ...]) -> list[Intent]:
-    """Return the creates of the znodes that ``Bulk`` and ``User`` need, if ``programs`` has
-    them."""
+    """Return the requests that create the znodes needed by ``Bulk`` and ``User``, for whichever of
+    the two ``programs`` names."""
     paths = {"bulk": (WIDE,), "user": TEAM_PATHS}
     return [create(path) for name in paths if name in programs for path in paths[name]]
 

@@ -36,8 +36,8 @@ def _writes_of_a_second(cluster: Cluster) -> int:
 def test_every_node_refuses_writes_before_full_disks_end_the_majority(
     full: int, down: int, goes_on: bool
 ) -> None:
-    """Without a majority that is up and has space, even a leader with space refuses writes. Writes
-    resume when space is freed."""
+    """Writes are refused unless a majority of the servers is running and has disk space, even if
+    the leader has space. They resume when space is freed."""
     plan = Plan(1, clients=6, library_every=0, programs=("register",), think_ms=300)
     cluster = Cluster(plan)
     with in_force(plan):

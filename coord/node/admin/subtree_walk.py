@@ -1,8 +1,8 @@
 """Visits the znodes of a subtree that a client could find by listing, a page at a time.
 
-The listing starts at the requested path, or at the client's grants below that path. The walk skips
-the descendants of a znode that the client may not read, so cursors and counts reveal nothing about
-them.
+The walk starts at the requested path. If the client's roles do not cover that path, it starts at
+the paths below it that they do cover. It skips the descendants of a znode that the client may not
+read, so cursors and counts reveal nothing about them.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ def cursor_of(arguments: dict[str, Any], root: str) -> str:
 def roots_of(
     reader: Callable[[], TreeReader], path: str, who: authorization.Who
 ) -> Steps[list[str]]:
-    """Return the roots of a walk: ``path``, or the grants below it if the client's roles do not
-    cover ``path`` itself. Raises NoAuthError."""
+    """Return the paths at which a walk starts: ``path`` if the client's roles cover it, and
+    otherwise the paths below it that the roles grant access to. Raises NoAuthError."""
     if authorization.leads_to_grant(path, who):
         # The roles need no check, as every grant on a path other than / includes read access.
         return authorization.grants_below(path, who)
@@ -103,8 +103,9 @@ class SubtreeWalk:
     def _decide_ancestors(self, path: str, after: str) -> Steps[None]:
         """Check the ACLs from ``path`` down to ``after`` in steps, and cache the decisions.
 
-        Resuming the walk at ``after`` needs all these decisions at once, and cannot yield to load
-        an ACL. There can be more long ACLs than the ACL cache holds, so each is checked as soon as
+        To resume at ``after``, the walk must know whether the client may read each of these znodes,
+        and at that point it cannot yield to load an ACL. Loading the ACLs in advance is not enough,
+        because the ACL cache may be too small for all of them. Each is therefore checked as soon as
         it is loaded.
         """
         for name in [*after[len(path) :].lstrip("/").split("/"), ""]:

@@ -1,8 +1,9 @@
 """Runs Raft's Ready loop: proposes commands, writes the log and sends messages.
 
-One flush of the driver handles all input from one iteration of the event loop. (It is unrelated to
-a flush of the tree.) Proposals become one entry batch, messages one socket write per peer, and log
-changes one write. Committed entries go to ``applier`` and snapshot chunks to ``snapshot_transfer``.
+The driver collects the input of one iteration of the event loop and handles it together in a
+*flush*, which is unrelated to a flush of the tree. Proposals become one entry batch, messages one
+socket write per peer, and log changes one write. Committed entries go to ``applier`` and snapshot
+chunks to ``snapshot_transfer``.
 
 A Ready's ``messages`` are sent immediately, and its ``messages_after`` only when its own write and
 every earlier one are durable. Entries are applied only once they are durable on this server
@@ -178,7 +179,8 @@ class Driver:
             return
         self.flushes += 1
         self._events.on_flush()
-        # Cleared after on_flush, because this flush also handles the work that on_flush queues.
+        # Clear the flag only after ``on_flush``. This flush handles the work that ``on_flush``
+        # queues, so that work must not schedule another flush.
         self._flush_due = False
         if self.proposals.commands:
             self._propose_queued()
@@ -205,7 +207,7 @@ class Driver:
         """The wall time and log time that prefix each command of a batch.
 
         In each term, log time starts at the last applied value and advances with the leader's
-        monotonic clock, so a step of the wall clock does not affect it.
+        monotonic clock, so setting the wall clock does not affect it.
         """
         now_ms = self._clock.monotonic_ms()
         if self._stamp_term != self.raft.term:
@@ -312,7 +314,8 @@ class Driver:
         self.wake()
 
     def best_successor(self, unfit: Container[NodeId] = ()) -> NodeId:
-        """The active voter with the highest match index that is not ``unfit``, or NO_NODE."""
+        """Of the voters heard from recently and not in ``unfit``, the one with the highest match
+        index. NO_NODE if there is none."""
         voters = [
             progress
             for progress in self.raft.statistics().progress

@@ -1,9 +1,14 @@
 """Reads and writes frames on one TCP connection between two servers, with bounded buffers.
 
-Each server sends messages on the connection that it dialled. On an accepted connection it only
-answers control messages: a hello has ``magic``; ``{"refused": reason}`` precedes a close;
-``{"probe": n}`` is a liveness check, answered by ``{"alive": n}``; ``{"stopping": true}``
-precedes a planned stop. ``transport`` decides which links to keep.
+Each server sends messages on the connection that it dialled. On a connection that it accepted, it
+only answers control messages. The module ``transport`` decides which links to keep.
+
+The control messages are:
+
+- the *hello*, in which a server introduces itself, recognised by its key ``magic``;
+- ``{"refused": reason}``, sent before closing the connection;
+- ``{"probe": n}``, a liveness check, which is answered by ``{"alive": n}``;
+- ``{"stopping": true}``, sent before a planned stop.
 """
 
 from __future__ import annotations
@@ -71,8 +76,8 @@ class PeerLink(asyncio.Protocol):
     def __init__(self, owner: LinkOwner, dialled: NodeId = NO_NODE) -> None:
         self.dialled = dialled
         self.hello: Hello | None = None
-        """The peer's hello. Invariant: only the owner sets it, after accepting the peer's
-        identity."""
+        """The peer's hello. Invariant: it is None until the link's owner has verified the peer's
+        identity and called ``accept``."""
         self.told: Hello | None = None
         """The last hello that this server sent on this link."""
         self.standing = Standing.REFUSED

@@ -20,7 +20,8 @@ LONG_COMMAND_BYTES: Final = 64 * KIB
 _STEP_BYTES: Final = 32 * STEP_OPERATIONS
 """A transaction with a larger payload is expected to take more than one step."""
 DECODED_BYTES: Final = 16 * KIB
-"""The bytes of a transaction or account edit that one step decodes: 2,000 short operations."""
+"""The bytes of a transaction or account edit that one step decodes. This is enough for about 2,000
+short operations."""
 _MULTI_HEADS: Final = tuple(bytes(msgpack.packb([requests.MULTI] * n))[:2] for n in (7, 8))
 """The first bytes (array header and kind) of a transaction. There are two forms, because
 ``limits.multi_bytes_max`` is an optional last field."""
@@ -46,7 +47,8 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
             yield
             return fields
         unpacker = msgpack.Unpacker(read_size=len(command), max_buffer_size=len(command))
-        # The unpacker resumes where its input ended, even within an operation's long ACL.
+        # The unpacker keeps its state between feeds, so a step can end anywhere in the command,
+        # even inside a long ACL.
         found: list[list[Any]] = []
         for at in range(0, len(command), DECODED_BYTES):
             unpacker.feed(command[at : at + DECODED_BYTES])
@@ -60,7 +62,8 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
 
 
 def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
-    """Whether a command that ``apply_writes`` does not handle is expected to take several steps."""
+    """Whether applying a command is expected to take several steps. This is called only for
+    commands that ``apply_writes`` does not handle."""
     if is_transaction(payload):
         return len(payload) > _STEP_BYTES
     if len(payload) > _STEP_BYTES:

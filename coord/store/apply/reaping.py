@@ -1,4 +1,5 @@
-"""Finds TTL and container znodes that are due for deletion, and checks them again on apply."""
+"""Deletes expired TTL znodes and emptied containers. The leader finds them and proposes their
+deletion, and every server checks that a znode is still due when it applies the deletion."""
 
 from __future__ import annotations
 

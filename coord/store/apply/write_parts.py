@@ -1,7 +1,8 @@
 """Collects the parts of a write that is too large for one log entry.
 
-Parts wait in the ``facts`` table, so snapshots and restarts keep them. Only a session's next write
-can have parts there. They are deleted when they are joined, when another write's first part
+Each part arrives in its own entry and is stored in the metadata table (``facts``), so that it
+survives restarts and is included in snapshots. Only a session's next write can have parts there.
+The parts are deleted when they are joined, when the first part of another write of that session
 arrives, or when the session ends.
 """
 
@@ -19,13 +20,14 @@ from coord.store.tables.schema import CRC_BYTES
 
 _KEY: Final = struct.Struct(">6sQH")
 _WRITE: Final = struct.Struct(">QQ")
-"""The write's generation and sequence number, stored in front of each part."""
+"""The session generation and sequence number of the write, stored in front of each part."""
 
 
 def keep_part(
     ctx: ApplyContext, session: int, generation: int, seq: int, number: int, part: bytes
 ) -> None:
-    """Store a part if it is the next one missing. A resent or stray part has no effect."""
+    """Store a part if it is the first missing part of the session's next write. Ignore any other
+    part, such as a duplicate."""
     ctx.batch.parts.append((session, generation, seq, number))
     row = ctx.sessions.get(session)
     if row is None or (row.generation, row.last_seq + 1) != (generation, seq):

@@ -53,7 +53,7 @@ _LOG_MAP_BYTES_MIN: Final = 8 << 30
 however small the tree is."""
 _HISTORY_MAP_BYTES: Final = 8 << 30
 """Extra space in the tree's memory map for history, which the quota does not count. History is
-trimmed every 1,024 entries, and those entries can add this much."""
+trimmed only every 1,024 entries, and can grow by this much in between."""
 
 
 def open_member_store(
@@ -141,8 +141,9 @@ def _make_directory(directory: Path) -> None:
 
 
 def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
-    """Free disk space before the log is opened. Opening the log runs a checkpoint, which needs
-    space, and the ``SpaceGuard`` that normally releases the reserve does not exist yet."""
+    """Free disk space before the log is opened, because opening it writes a checkpoint. If the disk
+    is nearly full, release the reserve file. ``SpaceGuard`` normally does that, but is created only
+    after the log is open."""
     remove_leftovers(directory)
     if free_bytes() < reserve.size // 2:
         reserve.give_up()
@@ -163,9 +164,9 @@ def _open_log(directory: Path, options: StoreOptions) -> Environment:
         number = 1 + int.from_bytes(options.random_bytes(INCARNATION_BYTES), "big")
         identity = Identity(options.node_id, Incarnation(number))
         create_environment(path, meta=format_records(identity))
-    # The log keeps the entries after the older of two snapshots, so it can outgrow the tree. A full
-    # memory map would stop all members permanently, so the map is generous. It cannot be unlimited,
-    # because some machines have only 512 GiB of address space.
+    # The log keeps all entries since the older of the two retained snapshots, so it can outgrow the
+    # tree. A full memory map would stop all members permanently, so the map is much larger than
+    # needed. It cannot be unlimited, because some machines have only 512 GiB of address space.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
     return open_log(path, map_bytes=map_bytes, half_bytes=options.redo_half_bytes)
 

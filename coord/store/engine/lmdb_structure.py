@@ -41,8 +41,9 @@ def live_structural_problems(file: Path) -> list[str]:
     """``structural_problems`` of a file that another process writes. The caller holds a read
     transaction, so that no page is reused. Raises StorageError if the check is inconclusive.
 
-    py-lmdb's verifier expects a file at rest. It takes the file's size and then reads the meta
-    pages, without a lock, so a commit at that moment looks like damage. Real damage persists.
+    py-lmdb's verifier expects a file that does not change. It takes the file's size and then reads
+    the meta pages, without a lock, so a commit at that moment looks like damage. The check is
+    therefore repeated, and reports problems only if every pass finds some.
     """
     for _ in range(_LIVE_PASSES - 1):
         if not structural_problems(file):
@@ -57,9 +58,9 @@ def live_structural_problems(file: Path) -> list[str]:
 def _are_spare_pages(problems: list[str]) -> bool:
     """Whether the findings only describe values that occupy more pages than they need.
 
-    LMDB keeps a value's pages when it shrinks within a transaction, as the free list does after a
-    large delete. The verifier then reports the spare pages three times: in the value's page header,
-    in the table's total, and as leaked pages. The three counts must agree.
+    When a value shrinks within a transaction, LMDB keeps all of the value's pages. This happens to
+    LMDB's free list after a large delete. The verifier then reports the spare pages three times: in
+    the value's page header, in the table's total, and as leaked pages. The three counts must agree.
     """
     spare: Counter[str] = Counter()
     uncounted: Counter[str] = Counter()

@@ -1,8 +1,9 @@
 """The log's key-value engine: commits go to a redo file and are checkpointed into LMDB later.
 
-An LMDB commit needs four page writes and two consecutive syncs; a redo record needs one write and
-one sync. Commits stay in memory, layered over LMDB. When one half of the file is full, a thread
-checkpoints it in one synced transaction while commits continue in the other. A checkpoint also
+The redo file makes commits cheaper: an LMDB commit needs four page writes and two consecutive
+syncs, but a redo record needs one write and one sync. Until its checkpoint, a commit also stays in
+memory, where reads find it. The redo file has two halves. When one is full, a thread copies its
+commits to LMDB in one synced transaction while new commits go to the other. A checkpoint also
 starts after each MiB of records. Opening replays the commits after the last checkpoint.
 
 A crash leaves a prefix of whole commits that includes every commit reported as durable.
@@ -37,21 +38,21 @@ _META: Final = "meta"
 _CRC_BYTES: Final = 4
 EARLY_CHECKPOINT_BYTES: Final = 1 * MIB
 """A checkpoint starts after this many bytes of records, even if the current half of the redo file
-is not full. All servers checkpoint at about the same time, and several small checkpoints delay the
-cluster's commits less than one large one."""
+is not full. All servers checkpoint at about the same time, so a checkpoint delays the whole
+cluster's commits, and several small checkpoints delay them less than one large one."""
 LARGE_RECORD_BYTES: Final = 512 * KIB
 """A record of at least this size starts a checkpoint without waiting for further records."""
 CACHED_BYTES_MAX: Final = 16 * MIB
-"""After this many bytes of large records, the log's LMDB file is dropped from the page cache. It is
-rarely read again, and would displace the tree's pages."""
+"""Once this many bytes of large records have been checkpointed, the log's LMDB file is dropped from
+the page cache. The file is rarely read again, and would displace the tree's pages."""
 _BASE: Final = b"redo"
 """The key in the table ``meta`` of the checksummed ``Base``."""
 
 
 class Base(NamedTuple):
-    """The last checkpoint. LMDB holds the commits up to ``number``, and later redo records carry
-    ``salt``, a random value that is chosen at each start. The salt is empty until the redo file is
-    first used."""
+    """Describes the last checkpoint. LMDB holds the commits up to ``number``. Only redo records
+    that carry ``salt`` are replayed. The salt is a random value that is chosen at each start, and
+    is empty until the redo file is first used."""
 
     number: int = 0
     commit_checksum: int = 0
@@ -169,8 +170,8 @@ class RedoEnvironment:
 
     def read(self) -> ReadTxn:
         """Begin reading the newest committed state. Raises StorageError."""
-        # Copy the layers before LMDB is read. In the other order, a checkpoint that finished in
-        # between would leave its changes in neither.
+        # Copy the in-memory changes before beginning the LMDB transaction. In the other order, the
+        # changes of a checkpoint that finished in between would be missing from both.
         layers = self.layers()
         return RedoView(self.look(), layers)
 
@@ -226,8 +227,8 @@ class RedoEnvironment:
 
     def stage(self, changes: list[Any]) -> Staged:
         """Encode the next commit. The caller then calls ``persist``. If the record fits in the
-        current half, the caller may instead write it durably and call ``settle``. Raises
-        StorageError, CorruptionError."""
+        current half of the redo file, the caller may instead write it there durably and call
+        ``settle``. Raises StorageError, CorruptionError."""
         self._raise_failure()
         return Staged(self._number + 1, self.commit_checksum or 0, self._base.salt, changes)
 

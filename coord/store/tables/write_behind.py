@@ -1,13 +1,14 @@
 """Buffers the tree's commits in memory and flushes them together to the storage engine (LMDB).
 
-The file may lag because the log can replay the missing entries after a crash. One engine
-transaction thus covers thousands of entries, and a page that changes often is written once. A flush
-includes the applied index, so the file always holds the state after some entry.
+The tree's file may lag behind the commits, because the Raft log can replay the missing entries
+after a crash. One engine transaction thus covers thousands of entries, and a page that changes
+often is written once. A flush includes the applied index, so the file always holds the state after
+some entry.
 
 A table's layers, newest first, are ``fresh`` (the open write transaction), ``committed``,
 ``flushing`` (what was committed when the current flush began) and the engine. A failed flush keeps
-its layer and is retried. A commit computes the records' checksums and their share of the digest, so
-a flush only copies records, and nothing that readers see depends on it. A record that has its
+its layer and is retried. A commit computes the records' checksums and updates the state digest. A
+flush only copies records, so readers see the same data before and after it. A record that has its
 checksum is *sealed*. Long commits and flushes run in *steps*, between which other work may run.
 
 The buffer is not thread-safe, and its views always show the latest commit. ``pinned`` returns a
@@ -42,7 +43,8 @@ if TYPE_CHECKING:
     from coord.store.tables.state import State
 
 FLUSH_CHANGES: Final = 98_304
-"""A flush is due after this many entries or changes, which bounds the replay after a restart."""
+"""A flush is due after this many applied entries or changed records. This limits how much of the
+log a restart has to replay."""
 HIDDEN_MAX: Final = 4_096
 """A flush is due when a table of ``_SCANNED`` has this many unflushed deletes, because scans may
 have to skip the deleted records, which the engine still holds."""
@@ -50,9 +52,9 @@ _SCANNED: Final = ("nodes", "reap")
 """The tables in which the same ranges are scanned again and again."""
 PAGE_BYTES: Final = 4 * KIB
 EARLY_FLUSH_BYTES: Final = 2 * MIB
-"""A flush is due when the buffered bytes reach this size plus a page per change, which happens with
-large values. Large values share no pages, so buffering more of them would save no writes and only
-lengthen the engine's commit."""
+"""A flush is due when the buffered bytes reach this size plus PAGE_BYTES per change. Only large
+values can reach that threshold. They do not share pages, so buffering more of them would save no
+page writes and only lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A flush that writes at least this much runs on a thread, if the engine supports that."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
@@ -61,17 +63,19 @@ spends its time in the kernel, which can take 15 ms per MiB to find new pages, s
 competes with the event loop for the GIL."""
 WAITING_CHANGES_MAX: Final = 1_536
 """A large flush first waits for earlier flushes to reach the disk, but only until this many new
-changes are buffered. The flush must end before the buffer is full, or apply would stop."""
+changes are buffered. A longer wait could let the buffer fill before the flush ends, and the server
+would have to stop applying entries."""
 RECORD_BYTES: Final = 128
 """Memory that a buffered record takes besides its key and its bytes."""
 
 STEP_RECORDS: Final = 384
 """Records that one step of a commit or a flush handles."""
 STEP_BYTES: Final = 1 * MIB
-"""A step also ends once it has written or replaced this many bytes."""
+"""A step ends before STEP_RECORDS once it has written or replaced this many bytes."""
 MERGED_RECORDS: Final = 2_048
-"""A commit that changes more than this many records of a table is merged, in steps, into a copy of
-the table's ``committed`` layer. The copy then replaces the layer."""
+"""A commit that changes more than this many records of a table is too slow for one step. Its
+records are added, in steps, to a copy of the table's ``committed`` layer, and the copy then
+replaces the layer, so that readers never see half a commit."""
 LARGE_RECORD_BYTES: Final = 128 * KIB
 """From this size, a record's checksum and length are kept in memory (``BehindTable.large``)."""
 
@@ -133,9 +137,9 @@ class BehindTable:
         deleting a record needs both for the digest and size, and getting them from the engine would
         read the whole record from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
-        """A callback for a committed record that is assembled only when the table is read or
-        flushed: the incomplete journal block. It returns (key, record), or None if nothing
-        changed."""
+        """A callback that supplies a record which is committed but not assembled yet. The journal
+        uses it to assemble its newest, incomplete block only when the table is needed. It returns
+        (key, record), or None if the record has not changed since the last call."""
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether ``key`` has no change in memory, so that the engine is up to date for it."""
@@ -231,13 +235,14 @@ class WriteBehind:
         self.damage = engine.damage
         self.commit_checksum: int | None = None
         self.buffer_bytes = WRITE_BUFFER_BYTES
-        """The limit on the memory of unflushed changes. A commit is never split, so it can
-        overshoot."""
+        """The limit on the memory of unflushed changes. The last commit can exceed the limit,
+        because a commit is never split."""
         self.head: State | None = None
         """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
-        """The digest and size after the last commit. The state machine sets them at startup, and
-        adds the journal's share itself, because ``commit`` leaves out SEALED_BY_WRITER tables."""
+        """The state digest and the total size of the records after the last commit. The state
+        machine sets both at startup. It also adds the journal's records to them, because ``commit``
+        does not count the tables in SEALED_BY_WRITER."""
         self.before_flush: Callable[[], None] = _nothing
         """Called when a flush begins, so that the state machine can add its state record."""
         self.flushes = 0
@@ -248,7 +253,8 @@ class WriteBehind:
         self._parts: list[Part] | None = None
         """The result of ``prepare_commit``, until the commit or abort."""
         self._changes = 0
-        """The number of commits in ``committed`` plus their record writes, including overwrites."""
+        """The number of commits since the last flush began, plus the number of records that each of
+        them changed. A record that two commits change counts twice."""
         self._records = self._bytes = 0
         """Number and size of the records in ``committed``."""
         self._txn = engine.read()
@@ -263,8 +269,9 @@ class WriteBehind:
         self._has_failed = False
         """Whether the last attempt to flush failed."""
         self._is_urgent = False
-        """Whether the blocking ``flush`` method is running. The flush then does not wait for
-        earlier ones to reach the disk, and blocks on its thread instead of yielding."""
+        """Whether the blocking ``flush`` method is running. A flush then does not wait for earlier
+        flushes to reach the disk. If it runs on a thread, ``flush_step`` blocks until the thread
+        ends."""
         self.is_waiting = False
         """Whether the flush is running on a thread, or waiting for the disk before it starts one.
         Meanwhile ``flush_step`` returns at once."""
@@ -289,8 +296,8 @@ class WriteBehind:
         return BehindWriter(self)
 
     def pinned(self) -> PinnedView:
-        """A view that later commits do not change. It does not flush. Close it soon, because the
-        engine cannot reuse pages meanwhile."""
+        """Return a view that later commits do not change, without flushing. Close the view soon,
+        because the engine cannot reuse freed pages while it is open."""
         for table in self._tables.values():
             self.complete(table)
         layers = {it.name: (it.flushing, it.committed.copy()) for it in self._tables.values()}
@@ -323,7 +330,8 @@ class WriteBehind:
                 view.close()
             self._txn.close()
             self._engine.close()
-            # These refer to the state machine. The cycles would keep it alive until a full GC.
+            # These callbacks refer to the state machine, which refers to this object. Break the
+            # cycle, so that the state machine is freed without waiting for the garbage collector.
             self.before_flush = _nothing
             for table in self._tables.values():
                 table.late = None
@@ -376,8 +384,9 @@ class WriteBehind:
         return self._page_bytes() >= self.buffer_bytes
 
     def _page_bytes(self) -> int:
-        """An upper estimate of the znode pages that a flush rewrites, given that pages are at least
-        half full. The engine holds those pages in memory until its commit."""
+        """An upper estimate of the bytes in the pages of the znode table that a flush rewrites,
+        assuming that pages are at least half full. The engine holds those pages in memory until its
+        commit."""
         if self.head is None:
             return 0
         changed = len(self._tables["nodes"].committed.records)

@@ -1,6 +1,7 @@
-"""Reads history in slices and caches it for resuming watch streams.
+"""Caches past changes for watch streams that resume from an earlier revision.
 
-After a failover, many clients resume at once and need mostly the same changes.
+After a failover, many clients resume at once and need mostly the same changes. History is read and
+cached in *slices*, each of which holds all changes in a range of revisions.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ REPLAY_CHANGES: Final = 256
 REPLAY_BYTES: Final = 1 * MIB
 """Once a slice's changes reach this size, the slice ends at the next revision boundary."""
 LONG_REVISION_CHANGES: Final = 512
-"""The most changes in a slice of several revisions. A revision with more changes is called long,
-and is read over several calls."""
+"""The most changes in a slice that spans several revisions. A single revision with more changes is
+called *long*. It gets a slice of its own, which takes several calls of ``HistoryCache.after`` to
+read."""
 LONG_REVISION_BYTES: Final = 2 * MIB
 """The same limit as LONG_REVISION_CHANGES, but on the total size of the changes."""
 PAST_BYTES_KEPT: Final = 32 * MIB
@@ -113,8 +115,8 @@ class HistoryCache:
         """Read the slice after ``revision`` and insert it at index ``at``. It ends no later than
         the next cached slice begins."""
         wanted = self._kept[at].after if at < len(self._kept) else reader.revision
-        # Limit the journal rows read as well as the changes, because rows without changes, such as
-        # failed writes, take time too.
+        # Limit the number of journal rows as well as the number of changes. A row without changes,
+        # such as that of a failed write, also takes time to read.
         end = reader.journal().step_end(revision, wanted)
         changes: list[Change] = []
         unread: Unread = {}
@@ -143,8 +145,8 @@ class HistoryCache:
     def _read_long(self) -> None:
         assert self._long is not None
         piece, rest, reader = self._long
-        # Clear this first. If ``rest`` raises an error it yields nothing more, and a later call
-        # would mistake the partial revision for a complete one.
+        # Clear ``_long`` before reading. If ``rest`` raises an error it yields nothing more, and a
+        # later call would mistake the partial revision for a complete one.
         self._long = None
         changes: list[Change] = []
         size, is_whole = 0, True
@@ -163,8 +165,8 @@ class HistoryCache:
             self._long = piece, rest, reader
 
     def _keep(self, piece: _Slice, at: int) -> None:
-        """Cache a slice. The lowest revisions are evicted first, because most streams are past
-        them."""
+        """Cache a slice. If the cache is full, evict the oldest revisions first, because most
+        streams have already read them."""
         self._kept.insert(at, piece)
         self._size += piece.size
         while self._size > PAST_BYTES_KEPT and len(self._kept) > 1:
