@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 UPKEEP_MS: Final = 100
-"""An idle server wakes at multiples of this to run the tasks that have become due."""
+"""An idle server wakes at this interval to run the tasks that have become due."""
 
 
 class PeriodicTasks:
@@ -28,8 +28,8 @@ class PeriodicTasks:
         self._now_ms += ticks * TICK_MS
 
     def align(self) -> None:
-        """Round the time up to a multiple of UPKEEP_MS, so that the next upkeep is a full UPKEEP_MS
-        from now."""
+        """Round this object's time up to a multiple of UPKEEP_MS, so that an idle server next wakes
+        for its tasks a full UPKEEP_MS from now."""
         self._now_ms += -self._now_ms % UPKEEP_MS
 
     def ticks_to_upkeep(self) -> int:

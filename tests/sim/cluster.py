@@ -258,8 +258,8 @@ class Cluster:
         self._set_conditions(self.plan.network, self.plan.disk)
 
     def heal(self) -> None:
-        """End the faults for a random set of servers that must be able to make progress alone, and
-        stop or isolate the other servers."""
+        """End the faults for a random set of servers that is sufficient to make progress, and stop
+        or isolate the other servers."""
         self.kernel.emit("nemesis", "heal")
         self._set_conditions(Conditions(), DiskConditions())
         self.network.heal_all()
@@ -282,7 +282,8 @@ class Cluster:
         the operator means only that the change has begun, so this also waits for joint
         configurations to end.
         """
-        if self.operator.has_lost_change:  # A healed link may still deliver the change.
+        # A forwarded membership change with an unknown outcome may still arrive over a healed link.
+        if self.operator.has_lost_change:
             self.kernel.run_until(self.kernel.now_us + 100 * US_PER_MS)
         end_us = self.kernel.now_us + PATIENCE_US
         self.kernel.run_while(self._is_changing, end_us)

@@ -49,8 +49,8 @@ class Limited:
         ]
 
     def next(self) -> Intent:
-        """Return the next write. The first ones create the quotas. Later ones change znodes in the
-        limited subtrees or, occasionally, a quota."""
+        """Return the next request. The first ones create the quotas. Later ones read or change
+        znodes in the limited subtrees, read a quota or, occasionally, change one."""
         if self._first:
             return self._first.pop(0)
         if self._stream.random() < SET_BACK:
@@ -192,6 +192,6 @@ class Asker:
 
 
 def _question(kind: str, about: object) -> Intent:
-    """Return a query that the simulated ZooKeeper client sends according to ``kind``. An Intent
-    requires a request, so ``WhoAmI`` is passed as a placeholder."""
+    """Return an Intent for the query named ``kind``. The simulated ZooKeeper client builds the
+    request from ``kind`` and ``about``, so ``WhoAmI`` is only a placeholder."""
     return Intent(kind, (about,), rq.WhoAmI())

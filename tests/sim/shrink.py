@@ -1,8 +1,9 @@
-"""Reduces a failing plan for as long as it fails in the same way.
+"""Simplifies a failing simulation plan, so that the failure is easier to debug.
 
-Delta debugging (Zeller and Hildebrandt) first removes ever smaller groups of faults. Then the other
-fields, such as knobs, network conditions, clients and lengths, are simplified one at a time. Each
-fault and field keeps its meaning when others are removed, so most steps succeed.
+A change is kept only if the plan still fails in the same way. Delta debugging (Zeller and
+Hildebrandt) first removes ever smaller groups of faults. Then the plan's other fields, such as
+network conditions, clients and duration, are simplified one at a time. Each fault and field keeps
+its meaning when others are removed, so most steps succeed.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ LEAST: Final[dict[str, tuple[Any, ...]]] = {
 }
 """The values to try, smallest first, for fields whose default is not the simplest value."""
 SHORTER: Final = (4, 2)
-"""The fault phase is shortened by a quarter, and then by half."""
+"""Divisors: the shrinker tries to remove 1/4 of the fault phase, and then 1/2."""
 
 
 class Budget(Exception):  # noqa: N818 (not an error: the best plan so far is the result)
@@ -36,7 +37,8 @@ class Budget(Exception):  # noqa: N818 (not an error: the best plan so far is th
 
 
 class Shrinker:
-    """Searches for the smallest plan with the same failure signature. ``runs`` counts attempts."""
+    """Searches for the smallest plan whose failure has the same name (``naming.signature``) as the
+    original's. ``runs`` counts the plans tried."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Large requests and accounts on a busy cluster whose leader fails with entries uncommitted."""
+"""Tests feature level 2 (large writes and accounts) while leaders fail with uncommitted entries."""
 
 from __future__ import annotations
 

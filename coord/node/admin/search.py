@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 STEP_ZNODES: Final = 50
 STEP_BYTES: Final = 16 * KIB
-"""The bytes of values that are decoded and searched between two pauses."""
+"""The search yields to the event loop after it has scanned this many bytes of values."""
 PAGE_WORK: Final = 20_000
-"""The work limit of a page. A znode counts 1, and so does each KiB of its path and value."""
+"""A page ends after this much work, so that the client soon gets the matches found so far. Each
+znode counts as 1, and so does each KiB of its path and value."""
 _VALUE_WORK: Final = 9
-"""What reading a value counts towards PAGE_WORK, in addition to its size. Pages must be quick,
-because matches are sent only when their page ends."""
+"""Reading a value adds this much to the page's work, in addition to 1 per KiB."""
 PAGE_BYTES: Final = 256 * KIB
-"""The bytes of matching paths on one page. The page ends with the path that reaches this."""
+"""A page ends once the paths of its matches have this total length."""
 CONTEXT_CHARS: Final = 30
 """The characters of an excerpt on each side of the match."""
 
@@ -58,7 +58,8 @@ def search_page(
 
 
 class _Page:
-    """Collects matches. Values that the client may not read have no effect on where a page ends."""
+    """Collects the matches of one page. Values that the client may not read have no effect on where
+    the page ends, so its end reveals nothing about them."""
 
     def __init__(
         self,

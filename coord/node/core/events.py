@@ -1,4 +1,4 @@
-"""The callbacks through which the driver and its parts report to the rest of the server."""
+"""The callbacks through which the Raft driver and its helpers report to the rest of the server."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ class DriverEvents(Protocol):
     """Implemented by ``Node``."""
 
     def on_flush(self) -> None:
-        """The driver is about to process its queued input. Pass it the new commands and reads."""
+        """The driver is about to process its queued input. The implementation should pass it any
+        pending commands and reads now, so that they are included."""
 
     def on_membership(self) -> None:
         """The log has a new configuration, or a truncation has restored an earlier one."""
@@ -30,13 +31,15 @@ class DriverEvents(Protocol):
         ...
 
     def on_apply_stalled(self) -> None:
-        """Writing to the tree has failed ``APPLY_FAILURES_TO_LEAVE`` more times in a row."""
+        """Writing to the tree keeps failing. Called after every ``APPLY_FAILURES_TO_LEAVE``
+        consecutive failures."""
 
     def on_quorum(self, read_id: int) -> None:
-        """Raft has confirmed the reads up to ``read_id``. Their index may not be applied yet."""
+        """A quorum has confirmed the leader for the ReadIndex requests up to ``read_id``. This
+        server may not have applied their read index yet."""
 
     def on_reads_confirmed(self, read_id: int) -> None:
-        """The reads up to ``read_id`` may be served, because their index has been applied."""
+        """The reads up to ``read_id`` may be served, because their read index has been applied."""
 
     def on_reads_dropped(self) -> None:
         """Raft has dropped unconfirmed reads. Request a read index for them again."""

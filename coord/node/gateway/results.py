@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from coord.store.apply.applied import Applied, AppliedBatch
 
 REVIEWED_AT_ONCE: Final = 24
-"""The number of connections that are checked in one step after an account change."""
+"""After an account change, this many connections are checked for lost access in one step."""
 _REVOKED: Final = "the credentials or roles of this connection have changed"
 
 
@@ -86,8 +86,12 @@ class Results:
         self._replies.flush()  # Send the replies now, not in the next loop iteration.
 
     def _publish(self, batch: AppliedBatch) -> list[Connection]:
-        """Reauthorize the connections whose accounts have changed, and then deliver the events.
-        Returns the revoked connections, which ``on_applied`` closes after queuing their replies."""
+        """Check the connections whose accounts have changed, and then deliver the batch's events.
+
+        Returns the connections that have lost their credential or a grant, which ``on_applied``
+        closes after queuing their replies. If many are affected, ``_end_revoked`` closes them
+        instead.
+        """
         affected = self._logins.take_affected()
         # Flush the outboxes first, or this batch's events and results would overtake older frames.
         self._replies.flush(batch.first - 1)

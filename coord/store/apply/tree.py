@@ -1,7 +1,8 @@
 """Applies create, delete, set and set_acl to the tree within a write transaction.
 
-Checks run in ZooKeeper's order, given with each operation, so that the same error is returned when
-several apply. Times come from the entry, never from a clock.
+An operation that fails several checks must return the same error as in ZooKeeper, so the checks run
+in ZooKeeper's order, which each method's docstring lists. Times come from the log entry, never from
+a clock.
 """
 
 from __future__ import annotations
@@ -239,9 +240,9 @@ class Tree:
         self.row: list[bytes] = []
         self.over_quota: dict[str, str] = {}
         self.acl_bytes = 0
-        """The bytes of ACLs processed, as a measure of work: even a short command can involve a
-        large ACL. Above a limit, apply yields to the event loop and resets the count. Copying the
-        set of quota roots also adds to it."""
+        """A measure of apply's work, mostly the bytes of ACLs processed: even a short command can
+        involve a large ACL. When it exceeds a limit, apply yields to the event loop and resets it.
+        Copying the set of quota roots also counts as work."""
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
@@ -269,8 +270,8 @@ class Tree:
             _unpack_written(record)
         )
         end: int = PATH_AT + path_length
-        # The first comparison is a shortcut. A record with the WIDE flag has its path at another
-        # offset, so ``is_at`` decides.
+        # Check that the record belongs to this path, because two paths can have the same key. The
+        # slice is a shortcut that fails for a record with the WIDE flag; ``is_at`` handles those.
         if record[PATH_AT:end] != raw and not is_at(record, raw):
             raise NoNodeError(path)
         acl = b""
@@ -349,8 +350,8 @@ class Tree:
             quotas.check_room(self, raw, 1, length)
         session = self._claim(key, raw) if form.ephemeral else 0
         self._added_children += 1
-        # Only a transaction defers the parent's update, and not for a quota znode: a new quota
-        # measures its subtree, which can include this parent.
+        # Outside a transaction, update the parent immediately. Do the same for a znode under
+        # /zookeeper/quota, because a new quota counts its subtree, which can include this parent.
         if self.counted is None or raw.startswith(_QUOTAS):
             self.write_parent()
         index, now = self.index_packed, self.wall_packed
@@ -412,7 +413,7 @@ class Tree:
         record = self.nodes.load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
-        # Count a long record's bytes here, because not every caller goes on to ``require``.
+        # Count reading a long record as work. ``require`` does too, but not every caller uses it.
         if len(record) > acls.STEP_BYTES:
             self.acl_bytes += len(record)
         return key, record
@@ -506,8 +507,9 @@ class Tree:
             quotas.charge(self, raw, -1, -Node.of(record).data_length)
 
     def amend(self, key: bytes, record: bytes, data: bytes) -> None:
-        """Replace a znode's data with an inline value. The stat changes only in its data length,
-        and there is no history row or watch event."""
+        """Replace a znode's data with a value that is small enough to store in the record. This
+        updates quota statistics, so the stat changes only in its data length, and there is no
+        history row or watch event."""
         node = Node.of(record)
         self._add_blob_tombstone(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
@@ -516,14 +518,16 @@ class Tree:
     def require(self, path: str, record: bytes, wanted: int) -> None:
         """Raise NoAuthError unless the client holds one of the ``wanted`` permissions.
 
-        The client's identities are those in the command, plus the address of its session. This can
-        also raise UnloadedAclError, so an operation must call it before changing anything.
+        The client's identities are those in the command, plus the address of its session.
+
+        Raises UnloadedAclError if the ACL is too long to decode in one step. The caller then
+        decodes it in steps and retries, so an operation must call this before changing anything.
         """
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
             return  # The open ACL is stored with length 0.
         who = self._caller()
-        # The server's own writes count as a superuser's. They must return here, because they cannot
-        # pause to load an ACL.
+        # The server's own writes count as a superuser's. They cannot pause to decode a long ACL, so
+        # this check must precede the one that raises UnloadedAclError.
         if authorization.is_superuser(who):
             self.acl_bytes += len(record)
             return
@@ -547,13 +551,15 @@ class Tree:
         if kind == requests.CREATE:
             form = _MODES.get(arguments[3])
             if form is not None and form.sequential:
-                # With its suffix, a sequential /app is a sibling of /app, so a grant on /app does
-                # not cover it.
+                # A sequential create of /app makes a sibling such as /app0000000001, which a grant
+                # on /app does not cover. Check a path with a suffix instead.
                 path += "0"
             elif authorization.leads_to_grant(path, who) and self.nodes.load(
                 self.keys.key(path.encode())
             ):
-                raise NodeExistsError(path)  # Clients that create all ancestors expect this error.
+                # The path is an existing ancestor of a granted path. A client that creates all
+                # ancestors of its znode expects NodeExists here, and would fail on NoAuth.
+                raise NodeExistsError(path)
         authorization.require_role(path, _ROLE_NEEDS[kind], who)
 
     def _caller(self) -> authorization.Who:
@@ -575,7 +581,8 @@ class Tree:
     # -- private ----------------------------------------------------------------------------------
 
     def _old_value(self, path: str, record: bytes, node: Node) -> bytes | None:
-        """The value for a change's ``prev_data``, or None if it is left in ``unread``."""
+        """The record's data, for a change's ``prev_data``. Once the batch exceeds OLD_VALUE_BYTES,
+        a blob that is on disk is added to ``unread`` instead, and the result is None."""
         if node.flags & BLOB:
             self._old_bytes += node.data_length
             key, table = record[node.data_at :], cast("BehindTable", self.tables.blobs)

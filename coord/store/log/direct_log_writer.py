@@ -1,8 +1,11 @@
-"""Log writer that submits redo records from the event loop with asynchronous direct I/O.
+"""Writes the Raft log from the event loop with asynchronous direct I/O, usually without a thread.
 
-Writes that arrive while a record is in flight are grouped into the next one. A record that does not
-fit in the current half of the redo file may have to wait for LMDB, so a thread writes it. That
-happens about once per 4 MiB of log.
+Each log transaction is one record in the redo file (see ``redo_environment``). Writes that arrive
+while a record is in flight are grouped into the next record.
+
+The file has two halves, which are filled alternately. A record that does not fit in the current
+half may have to wait until the other half is checkpointed into LMDB, so a thread writes that
+record. This happens about once per 4 MiB of log.
 """
 
 from __future__ import annotations
@@ -108,8 +111,8 @@ class DirectLogWriter(MeasuredLogWriter):
             self._disk.close()
 
     def _begin_next(self) -> None:
-        """Unless a transaction is in flight, start one for the queued writes or to delete compacted
-        records."""
+        """Unless a transaction is in flight, start one if writes are queued or if compacted log
+        entries remain to be deleted."""
         if self._writing is not None:
             return
         if self._queue or (self._log.has_backlog and not self._is_closed):

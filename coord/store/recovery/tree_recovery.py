@@ -1,9 +1,13 @@
 """Opens the tree, rebuilds it if it is unsafe to open, or replaces it with an installed snapshot.
 
-The clean-shutdown marker is durably set to dirty before the first write to a tree, and to clean
-only after the tree is synced. The marker gets a new generation's number before that generation is
-built, and its file's device and inode only once it is complete. After a crash, the next start
-therefore either finds the same file under the same boot or builds a new one.
+The tree is written without syncs, so a power loss can corrupt it. The *clean-shutdown marker*, a
+record in the log's storage, tells the next start whether the tree is safe. It holds a clean flag,
+the operating system's boot id, and the tree's generation and file (device and inode).
+
+The marker is durably set to dirty before the first write to a tree, and to clean only after the
+tree is synced. It gets a new generation's number before that generation is built, and names the
+file only once the file is complete. After a crash, the next start therefore reuses the tree only if
+it finds the same file and the machine has not rebooted. Otherwise it builds a new tree.
 """
 
 from __future__ import annotations
@@ -237,17 +241,19 @@ class TreeRecovery:
         self._tree_storage.drop_others(self.generation, wait=False)
 
     def invalidate(self) -> None:
-        """Remove the file from the marker, so that the next start rebuilds the tree even after a
-        clean shutdown. Raises StorageError."""
+        """Clear the marker's device and inode, so that the next start rebuilds the tree even after
+        a clean shutdown. Raises StorageError."""
         self._log.write_shutdown_marker(self.announced(self.generation))
 
     def close(self, *, clean: bool, keep_open: bool = False) -> None:
-        """Close the tree. ``keep_open`` leaves it open for a thread that is still reading it, in a
-        process that is about to exit.
+        """Close the tree.
 
-        With ``clean``, the tree is flushed and synced, and only then marked clean, because a clean
-        tree is opened even after a power loss. Otherwise the result is as if the process had been
-        killed.
+        With ``clean``, the tree is flushed and synced before it is marked clean, because the next
+        start trusts a clean tree even after a power loss. Without ``clean``, the files are left as
+        if the process had been killed.
+
+        ``keep_open`` skips only the closing itself. It is for a process that is about to exit while
+        a thread is still reading the tree.
         """
         if clean:
             self.machine.flush_tree()

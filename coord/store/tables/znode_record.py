@@ -7,7 +7,7 @@ offset  bytes
 80      1      flags: BLOB, TTL, CONTAINER, NULL, WIDE, WAITER
 81      2      length of the ACL
 83      2      length of the path
-85             with WIDE: the two lengths as u32, in place of those above, which are 65,535,
+85             with WIDE: the ACL and path lengths as u32 (both fields above then hold 65,535),
                path, ACL (msgpack; empty: world:anyone may do everything),
                with TTL: ttl_ms u64, log_ms of the last write u64,
                data, or with BLOB the 10-byte key of the data in table ``blobs``
@@ -125,7 +125,8 @@ class Node(NamedTuple):
 
 
 def pack_shape(flags: int, acl_length: int, path_length: int) -> bytes:
-    """The record from FLAGS_AT up to its path. The lengths decide the flag WIDE."""
+    """Pack the flags and the ACL and path lengths, which precede the path in a record. Sets WIDE if
+    a length needs more than 16 bits, and clears it otherwise."""
     if acl_length <= _U16_MAX and path_length <= _U16_MAX:
         return _SHAPE.pack(flags & ~WIDE, acl_length, path_length)
     short = _SHAPE.pack(flags | WIDE, _U16_MAX, _U16_MAX)
@@ -174,7 +175,8 @@ def pack_acl(entries: Any, bounds: Bounds = LEVEL_2) -> bytes:
 
     ``acl.unpack`` is the inverse. Raises InvalidAclError if the ACL is empty or too long, has a
     malformed entry, or is a string. A string is an error message that the gateway has put in place
-    of an invalid ACL. It does not refuse the write itself, because other errors take precedence.
+    of an invalid ACL. The gateway does not refuse such a write, because another error that only
+    apply can detect may take precedence.
     """
     if entries == _OPEN_WIRE:
         return b""

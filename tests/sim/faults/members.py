@@ -169,7 +169,8 @@ def _ignore(_reply: Reply) -> None:
 
 
 def _noted(strike: Strike, situation: str) -> Callable[[Reply], None]:
-    """Return a callback that counts ``situation`` once the leader has accepted the request."""
+    """Return a callback for an accepted request, which adds 1 to the run's coverage counter
+    ``situation``."""
 
     def note(_reply: Reply) -> None:
         strike.cluster.invariants.reached[situation] += 1

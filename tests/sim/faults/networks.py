@@ -15,7 +15,8 @@ from tests.sim.strike import Cut, Strike, both_ways
 FLAP_US_MAX: Final = 300_000
 BURST_THINK_MS: Final = 100
 BURST_US: Final = 600_000
-"""The length of a burst of writes. An isolated leader steps down after 400 to 800 ms."""
+"""The length of a burst of writes. It is about as long as an isolated leader keeps accepting writes
+before it steps down (400 to 800 ms)."""
 GATHERED_US: Final = US_PER_S
 """The time for a client to reach another server after it has given up on one."""
 SUCCEEDED_US: Final = 3 * US_PER_S // 2
@@ -74,8 +75,8 @@ def _strand(strike: Strike) -> None:
         strike.at(found_us + strike.length_us, partial(_each, network.heal, pairs))
     strike.at(alone_us, partial(_each, network.cut, apart))
     strike.at(found_us, partial(_each, network.heal, away[strike.stream.choice(clients)]))
-    # Discard the messages queued during the partition, so that the new leader has to probe the old
-    # leader's log from the end of its own.
+    # Discard the messages queued during the partition. The new leader then has to find where the
+    # two logs diverge by probing backwards from its own last entry.
     strike.at(found_us + strike.length_us, partial(_each, network.break_streams, apart))
     strike.at(found_us + strike.length_us, partial(_each, network.heal, apart))
 

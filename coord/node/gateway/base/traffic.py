@@ -1,8 +1,8 @@
 """Counts client traffic and samples latency for metrics, ``cons``, ``stat`` and ``mntr``.
 
-Counters are updated per socket read and write. A connection times one request at a time and starts
-at most one sample per tick of the server's timer, so the cost of reading the clock does not grow
-with the request rate.
+Counters are updated once per socket read or write. Only some requests are *timed*, that is, have
+their latency measured: on each connection one at a time, and at most one new one per tick. The cost
+of reading the clock therefore does not grow with the request rate.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Traffic:
         self.tick_ms = -1
         """The time of the last tick in which a request arrived."""
         self.last_request: type | None = None
-        """The type of the request that was sampled in that tick."""
+        """The type of the last request in that tick's first socket read."""
         self.awaited = 0
         """The timed request's number among the connection's requests, as counted by ``received``,
         or 0 if none is being timed."""

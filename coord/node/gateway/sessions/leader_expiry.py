@@ -41,7 +41,8 @@ class _Unconfirmed(NamedTuple):
 
 
 class LeaderExpiry:
-    """Connects the expiry policy to Raft. Inactive on a follower."""
+    """Feeds heartbeats to ``ExpiryPolicy``, which tracks the sessions' deadlines, and proposes the
+    expiries that it decides on. Inactive on a follower."""
 
     def __init__(
         self,
@@ -64,8 +65,8 @@ class LeaderExpiry:
         applied when it searched the log."""
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
-        """Batches that are recorded but not acknowledged. Invariant: their rounds never
-        decrease."""
+        """The heartbeat batches that wait for a read round before they are acknowledged. Invariant:
+        they are sorted by round."""
         self.has_more = False
         """Whether the next tick must call ``check`` again, because more sessions may be overdue or
         the policy has not yet loaded all sessions."""
@@ -118,9 +119,9 @@ class LeaderExpiry:
         self._unconfirmed.append(_Unconfirmed(self._rounds.join(), peer, batch, refused))
 
     def on_round_confirmed(self, confirmed: int) -> None:
-        """Acknowledge the batches of the rounds up to ``confirmed``, for which a quorum has
-        confirmed this leader. Heartbeats read no state, so they do not wait until the round's index
-        is applied."""
+        """Acknowledge the batches that waited for read rounds up to ``confirmed``, in which a
+        quorum has confirmed this leader. Unlike reads, heartbeats do not depend on the tree, so
+        they need not wait until the round's read index is applied."""
         done = [entry for entry in self._unconfirmed if entry.round <= confirmed]
         self._unconfirmed = [entry for entry in self._unconfirmed if entry.round > confirmed]
         for _, peer, batch, refused in done:

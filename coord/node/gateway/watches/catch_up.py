@@ -53,7 +53,7 @@ class Behind(NamedTuple):
 
 
 class CatchUp:
-    """Runs the replays of one server."""
+    """Sends watch streams the events that they have missed, with one job per connection."""
 
     def __init__(self, context: Context) -> None:
         self._registry = context.registry
@@ -104,7 +104,9 @@ class CatchUp:
         while True:
             missed = self._history.after(self._reader(), revision, request.path)
             if missed.end == revision < self._reader().revision:
-                yield  # The next revision has many changes, and not all are read yet.
+                # The next revision has many changes, which the history cache reads over several
+                # steps.
+                yield
                 continue
             events = yield from self._readable(conn, request, missed)
             if events and request.mode == StreamMode.ONE_SHOT:
@@ -143,13 +145,13 @@ class CatchUp:
                         latest = self._reader().last_packed_acl(event.path)
                     for packed in filter(None, (change.acl, latest)):
                         acl_bytes += len(packed)
-                        # Yield only if the ACL needs loading. A stream that yielded for every event
-                        # would never catch up with a client that keeps writing.
+                        # Yield only if the ACL has to be decoded first. A replay that yielded for
+                        # every event would never catch up with a client that keeps writing.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
-                    # This call raises CompactedError if history dropped the event during a pause. A
-                    # deleted znode's ACL could then be missing, and would be taken for the open
-                    # ACL.
+                    # Raise CompactedError if the event was dropped from history while this job was
+                    # paused. A deleted znode's ACL could then be missing, and the check below would
+                    # treat the znode as readable by anyone.
                     self._reader_for(event)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
@@ -189,8 +191,8 @@ class CatchUp:
         return reader
 
     def _history_access(self) -> HistoryAccess:
-        """Return the access checker, which is shared until the tree changes. After a failover, many
-        streams replay the same paths."""
+        """Return the object that checks read access to past events. All replays share it until the
+        tree changes, because after a failover many streams need the same paths checked."""
         reader, cached = self._reader(), self._access
         if cached is None or cached[0] is not reader or cached[1] != reader.revision:
             cached = self._access = (reader, reader.revision, HistoryAccess(reader))

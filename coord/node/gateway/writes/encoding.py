@@ -54,11 +54,13 @@ class Command(NamedTuple):
     """The estimated size of a transaction's result, or 0 for a single write."""
     frees_space: bool
     prerequisites: tuple[bytes, ...]
-    """The commands to propose ahead of this one."""
+    """The commands to propose ahead of this one. Only a lock request from a 0.1.0 client has any
+    (see ``keep_lock_path``)."""
     source: DeferredWrite | None = None
     """The write as it was sent, if the command depends on the tree."""
     revision: int = 0
-    """The revision at which encoding ``source`` began."""
+    """The tree's revision when encoding began. If an ACL changes after it and before the command is
+    proposed, ``source`` is encoded again."""
 
 
 class WriteEncoder:
@@ -85,9 +87,9 @@ class WriteEncoder:
         return self.encode_as_is(conn, request, seq, acked)
 
     def is_plain_multi(self, request: Any) -> bool:
-        """Whether a write is a short multi that no check would defer, alter or refuse.
+        """Whether a write is a short transaction that no check would defer, alter or refuse.
 
-        Most are, and this one pass over the operations replaces one pass for each check.
+        Most transactions are. They can skip the checks, each of which loops over all operations.
         """
         if type(request) is not rq.Multi:
             return False
@@ -158,7 +160,8 @@ def _is_old_contender(request: Any) -> bool:
 
 
 def has_long_acls(request: Any) -> bool:
-    """Whether resolving a write's ACLs in one step could take up to a second."""
+    """Whether a write has too many ACL entries to resolve in one step, which could block the event
+    loop for up to a second."""
     operations = request.operations if type(request) is rq.Multi else (request,)
     acls = [getattr(it, "acl", OPEN) for it in operations]
     return sum([len(acl) for acl in acls if acl is not OPEN]) > ACL_ENTRIES_AT_ONCE

@@ -1,6 +1,7 @@
 """Splits a write that is too large for one log entry into parts, and sends a few at a time.
 
-All parts together could overflow the link to the leader, and other writes could not pass them.
+Sending all parts at once could overflow the link to the leader, and would delay other clients'
+writes until the last part was sent.
 """
 
 from __future__ import annotations

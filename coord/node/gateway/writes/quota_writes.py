@@ -1,9 +1,9 @@
-"""Authorizes writes to quotas before they enter the log.
+"""Checks that a client may change a quota, before its write enters the log.
 
-At feature level 1 the state machine accepts these writes. It cannot be changed to refuse them,
-because an entry must have the same result in every release. A denied write is therefore replaced by
-a transaction with a ``Refuse`` operation, which fails in every release. The transaction uses up the
-write's sequence number, so the session's later writes are not rejected for a gap.
+At feature level 1 the state machine does not make this check. The check cannot be added there,
+because an entry must have the same result in every release. The gateway therefore replaces a denied
+write by a transaction with a ``Refuse`` operation, which fails in every release. The transaction
+uses up the write's sequence number, so the session's later writes are not rejected for a gap.
 """
 
 from __future__ import annotations
@@ -35,7 +35,8 @@ def affects_quota(request: Any) -> bool:
 
 
 def authorize(tree: Callable[[], TreeView], request: Any, who: Who) -> Steps[Any]:
-    """Return the write to propose in place of ``request``."""
+    """Return ``request`` if ``who`` may make its quota changes. Otherwise return a transaction in
+    which a ``Refuse`` replaces the first denied operation."""
     is_multi = type(request) is rq.Multi
     operations = request.operations if is_multi else (request,)
     for at, operation in enumerate(operations):
