@@ -22,14 +22,16 @@ class DiskGuard:
     def check_space(self) -> None:
         """Transfer leadership if this disk is full, because the next log write may be fatal.
 
-        The successor must have space. Each new leader restarts all session timeouts, so sessions
-        would never expire if full servers took turns.
+        The successor must have space. Otherwise servers with full disks would keep passing
+        leadership on, and sessions would never expire, because each new leader restarts all session
+        timeouts.
         """
         if self._driver.is_leader and not self._spaces.has_space:
             self._driver.hand_over(self._spaces.unfit())
 
     def check_log(self) -> None:
-        """Disconnect clients while log writes hang. Called repeatedly, since some reconnect."""
+        """Disconnect clients while log writes hang, so that they move to another server. This is
+        called repeatedly, because some clients reconnect to this one."""
         if self._driver.raft.disk_is_stuck:
             self._gateway.end_all(
                 "draining", "this server's disk is not responding; reconnect to another"

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """One server's settings. A gap in the event loop of more than ``stall_ms`` is a stall."""
+    """One server's settings. If the event loop does not run for more than ``stall_ms``, the server
+    considers its own process to have been stalled."""
 
     raft: RaftConfig
     session_timeout_ms_min: int = SESSION_TIMEOUT_MS_MIN
@@ -56,7 +57,8 @@ class NodeSettings:
     reconfig: bool = False
     """ZooKeeper clients may change the membership."""
     read_only: bool = False
-    """Without a leader, sessions that allow it are served reads of the last applied state."""
+    """Whether a server without a leader serves reads from its last applied state to clients that
+    accept read-only mode."""
     multi_bytes_max: int = TXN_HISTORY_BYTES_MAX
     sessions_max: int = SESSIONS_MAX
     ephemerals_per_session_max: int = EPHEMERALS_PER_SESSION_MAX
@@ -70,9 +72,9 @@ class NodeSettings:
     def grace_ms(self) -> int:
         """The time between a session's deadline and the proposal to expire it (see ``GRACE_MS``).
 
-        It is at least three times the longest election timeout. A server closes its ZooKeeper
-        connections if the leader has not acknowledged its session heartbeats for half this time.
-        The factor of three keeps that half longer than an election timeout.
+        A server closes its ZooKeeper connections if the leader has not acknowledged its session
+        heartbeats for half the grace time. That half should outlast an election timeout, so the
+        grace time is at least three times the longest election timeout.
         """
         return max(GRACE_MS, 3 * self.raft.election_ticks_max * TICK_MS)
 

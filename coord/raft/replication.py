@@ -217,8 +217,8 @@ def on_own_disk(raft: Raft) -> None:
 def link_lost(raft: Raft, peer: NodeId) -> None:
     """Forget the peer's heartbeat answers, and treat the peer as unreachable.
 
-    Its process may have died and lost its disk, so an earlier answer must not confirm a membership
-    change.
+    A membership change proceeds only after a majority of the new voters has answered a heartbeat.
+    The peer may have died and lost its disk since it answered, so its answer must no longer count.
     """
     progress = raft.progress.get(peer)
     if progress is not None:

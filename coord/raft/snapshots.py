@@ -31,7 +31,8 @@ def begin(raft: Raft, progress: Progress) -> None:
     meta = raft.storage.snapshot()
     if meta is None or meta.index + 1 < raft.log.first:
         progress.become_probe()
-        progress.paused = True  # A heartbeat response or a new snapshot causes another attempt.
+        # ``begin`` is tried again after a heartbeat response, or when a new snapshot exists.
+        progress.paused = True
         return
     progress.become_snapshot(meta)
     raft.note(f"sends snapshot {meta.index} to {progress.id}")
@@ -59,7 +60,8 @@ def _send(raft: Raft, progress: Progress, size: int) -> None:
 
 
 def on_progress(raft: Raft, progress: Progress, message: SnapshotProgress) -> None:
-    """Send the chunk that the follower asks for. After the last, wait for its acknowledgement.
+    """Send the chunk that the follower asks for. After the last chunk, the leader waits for the
+    follower to install the snapshot and acknowledge its index.
 
     On a slow link, the leader may ask for the offset again while a chunk is still in transit. An
     answer that requests the chunk in flight is ignored, so that the chunk is not sent twice.
@@ -136,11 +138,11 @@ def on_install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
 
 
 def _is_superfluous(raft: Raft, meta: SnapshotMeta) -> bool:
-    """Whether this server already has the snapshot's last entry. If so, acknowledge it.
+    """Whether this server already has the snapshot's last entry, which it then acknowledges.
 
-    Installing the snapshot would then discard later entries that this server may have acknowledged,
-    or move the state machine backwards. In all other cases the log ends before that entry or
-    conflicts with it, and can safely be replaced (Raft §7).
+    If the server has that entry, installing the snapshot would discard later entries that it may
+    have acknowledged, or move the state machine backwards. In all other cases the log ends before
+    that entry or conflicts with it, and can safely be replaced (Raft §7).
     """
     log = raft.log
     if meta.index > log.commit:

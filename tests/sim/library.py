@@ -151,7 +151,8 @@ class LibraryClient:
         return self.process.clock.monotonic_ms()
 
     def _after(self) -> None:
-        """After a call into the machine, send its output, disconnect if asked and set a timer."""
+        """Called after each call into ``Session``. Send its output, drop the connection if it asks
+        for that, and set its next timer."""
         machine, end = self._machine, self._end
         while end is not None and (frames := machine.take_output(self._now_ms())):
             end.write(b"".join(frames))
@@ -192,7 +193,7 @@ class LibraryClient:
             self.process.call_later(pause_ms, self._submit)
 
     def _deadline_ms(self) -> int:
-        """Return no deadline for most operations, and a short one for the rest."""
+        """Return NEVER_MS for most operations, and a short deadline for the rest."""
         if self._stream.random() >= HASTY:
             return NEVER_MS
         return self._now_ms() + self._stream.randrange(1, HASTE_MS_MAX)

@@ -9,11 +9,12 @@
     5. Measure line coverage.
     6. Check that every planted bug is caught.
 
-``make sim`` runs the first four steps on the compiled copy (``deploy.compile --simulator``). The
-others need the sources. Exits with status 1 if anything failed or the runs covered too little.
+``make sim`` runs the first four steps on compiled code (``deploy.compile --simulator``). Steps 5
+and 6 need the Python sources. Exits with status 1 if anything failed or the runs covered too
+little.
 
-With ``--ledger``, the new seeds are the next ones of that campaign (``tests.sim.campaign``) and are
-recorded in it as one block.
+A ledger is the file in which ``tests.sim.campaign`` records the seeds run so far. With
+``--ledger``, step 2 continues after the last recorded seed and adds its seeds to the file.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ from tests.sim.run import SITUATIONS, Result
 from tests.sim.tally import Tally
 
 SCHEDULES: Final = 8_000
-"""The number of new seeds to run. At about 23 simulated seconds each, they reach ``HOURS``."""
+"""The number of new seeds to run. At about 23 simulated seconds each, they add up to the required
+simulated time, ``HOURS``."""
 TWICE: Final = 200
 WILD: Final = 200
 """The number of runs with clock rates outside the supported bounds."""
@@ -87,7 +89,8 @@ def _schedules(night: Night, first: int, count: int, workers: int) -> Tally:
 
 
 def demand_figures(night: Night, tally: Tally, schedules: int) -> None:
-    """Check that the runs together covered enough time, faults and ``SITUATIONS``."""
+    """Check that the runs together covered enough simulated time, every kind of fault, and every
+    event listed in ``SITUATIONS``."""
     hours, scale = tally.simulated_s / 3600, schedules / SCHEDULES
     night.demand(tally.runs >= schedules, f"{tally.runs} schedules of {schedules}")
     night.demand(hours >= HOURS * scale, f"{hours:.1f} cluster-hours")

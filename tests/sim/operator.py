@@ -35,7 +35,8 @@ class Operator:
         self.changes = 0
         """The number of requested membership changes that may still take effect."""
         self.has_lost_change = False
-        """Whether a server forwarded a membership change and could not report its outcome."""
+        """Whether a membership change was answered with ConnectionLostError. The server had
+        forwarded the change to the leader, so it may still take effect."""
         self._network = network
         self.process.start()
 
@@ -47,7 +48,8 @@ class Operator:
         then: Answered,
         refused: Answered = lambda _reply: None,
     ) -> None:
-        """Send a request to a server. ``then`` gets a success, and ``refused`` an error."""
+        """Send a request to a server. The reply is passed to ``then`` if it is a success, and to
+        ``refused`` if it is an error."""
         question = _Question(self, rq.Admin(op, arguments), then, refused)
         self.waiting += 1
         self.changes += question.is_change

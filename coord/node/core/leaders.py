@@ -22,7 +22,8 @@ LINK_LOST: Final = "link lost"
 SUPERSEDED: Final = "superseded"
 SILENCE: Final = "silent or handed over"
 REASONS: Final = (HANDED_OVER, LINK_LOST, SILENCE, SUPERSEDED, START)
-"""The causes of a leader change. If servers disagree, the cause that comes first here is shown.
+"""The causes of a leader change. If servers record different causes for one change, the HTTP API
+shows the cause that comes first here.
 
 - HANDED_OVER: this server was the leader and transferred leadership.
 - LINK_LOST: the connection to the leader closed.

@@ -67,7 +67,8 @@ class SnapshotTransfer:
         """Store a chunk. After the last one the snapshot is due for installation."""
         if self._installing or self._install_due is not None:
             return
-        self._wake()  # The report to Raft below may produce output.
+        # Wake the driver, because reporting the chunk to Raft below may produce a message to send.
+        self._wake()
         try:
             held = self._store.snapshots.receive_chunk(chunk.meta, chunk.offset, chunk.data)
         except StorageError:

@@ -1,6 +1,7 @@
-"""Tracks which servers have free disk space, as reported with their session heartbeats.
+"""Tracks which servers have free disk space, so that the cluster can refuse writes in time.
 
-Every server stores every write, so the leader decides whether enough voters have space and reports
+Every server stores every write. Each server therefore reports the state of its disk to the leader,
+along with its session heartbeats. The leader decides whether enough voters have space and reports
 the result to all. A leader whose disk is full also uses the reports to choose a successor.
 """
 
@@ -19,15 +20,15 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 HISTORY_KEPT_BYTES: Final = 1 * MIB
-"""This much history does not count as droppable, because the commands that drop history are
-themselves recorded in it."""
+"""The amount of history assumed to remain after history is dropped to free space. Some remains
+because the commands that drop history are themselves recorded in it."""
 
 
 class SpaceTracker:
     """The state of this server's disk and, on the leader, of the other servers' disks.
 
-    The reports exclude the storage quota, because all members store the same data and reach it
-    together.
+    A report does not say whether the storage quota is reached. All members store the same data and
+    reach the quota together, so each server checks it locally.
     """
 
     def __init__(
@@ -74,9 +75,11 @@ class SpaceTracker:
 
     @property
     def fits_without_history(self) -> bool:
-        """Whether this server would accept writes if its history were dropped. Also False if writes
-        are refused but a new, smaller snapshot would free enough space by itself, because dropping
-        history is then unnecessary."""
+        """Whether this server would accept writes if its history were dropped.
+
+        Exception: the result is False if the server refuses writes now, but a new, smaller snapshot
+        would free enough space by itself. Dropping history is then unnecessary.
+        """
         space = self._store.space
         if space.reason and space.would_allow_writes_without(0):
             return False
@@ -104,9 +107,9 @@ class SpaceTracker:
         Servers without space may fail if writes continue, but the cluster can do without a
         minority.
 
-        A new leader has no reports yet. It assumes its predecessor's result for the servers that
-        have not reported. Otherwise a cluster with full disks would accept writes after every
-        election.
+        A new leader has no reports yet. For a server that has not reported, it uses
+        ``cluster_has_space``, the previous leader's result. Otherwise a cluster with full disks
+        would accept writes after every election.
         """
         return self._is_enough(if_silent=self.cluster_has_space)
 
@@ -118,8 +121,8 @@ class SpaceTracker:
 
     def is_history_in_the_way(self) -> bool:
         """Whether this server leads a cluster that refuses writes, and would accept them if the
-        history were dropped. This takes reports from a majority, because another server's disk may
-        be full of unrelated files."""
+        history were dropped. A majority must report that dropping it would help them. The leader
+        cannot infer that from its own disk, because another disk may be full of unrelated files."""
         if self._raft.leader != self._own_id or self._is_enough(if_silent=True):
             return False
         fit = {**self._fit_without_history, self._own_id: self.fits_without_history}

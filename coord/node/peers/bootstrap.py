@@ -13,9 +13,9 @@ restart and completes the same bootstrap. Any other empty server waits for the l
 learner.
 
 All initial members may be empty while the cluster survives on servers that were added later or
-restored. Those servers dial the initial members, so an empty server listens for a discovery period
-first. It never bootstraps after a server of a cluster has contacted it, or if it is join-only or an
-observer.
+restored from a backup. Those servers dial the initial members, so an empty server first waits for
+such connections during a *discovery period*. It never bootstraps after a server of a cluster has
+contacted it, or if it is configured as an observer or with ``cluster.join``.
 
 ``decide`` is pure; ``Bootstrapper`` collects the hellos.
 """
@@ -136,16 +136,19 @@ def _has_quorum(hello: Hello, own: Hello, seen: Mapping[NodeId, Hello]) -> bool:
 def _invites(hello: Hello, own: Hello) -> bool:
     """Whether the sender is a restored server that invites this one to join.
 
-    Only a restored server dials a non-member. A sender whose membership still lists this server's
-    id may instead be a survivor of a cluster that has lost its majority, which could never admit
-    this server.
+    Only a server restored from a backup dials a server outside its membership, so such a connection
+    counts as an invitation. A sender whose membership still lists this server's id may instead be a
+    survivor of a cluster that has lost its majority, which could never admit this server.
     """
     return not hello.empty and hello.membership.find(own.node_id) is None
 
 
 def _vetoed_by(hello: Hello) -> Wait:
-    """Wait because the sender belongs to a cluster. This raises no alarm, because in a healthy
-    cluster a server that was added later may simply be the first to connect."""
+    """The decision not to bootstrap, because the sender of ``hello`` belongs to a cluster.
+
+    It sets no ``alarm``, because the cluster may be healthy. A member that is not an initial member
+    may simply have been the first to connect.
+    """
     return Wait(
         f"not bootstrapping: server {hello.node_id} of cluster {hello.cluster_id.hex()} has"
         " contacted this server. Start the restored server, or name a running member in"
@@ -222,7 +225,7 @@ def _servers(peers: Sequence[NodeId]) -> str:
 
 
 class Bootstrapper:
-    """The ``PeerHandler`` of an empty server. It collects hellos until ``decide`` gives a cluster.
+    """The ``PeerHandler`` of an empty server. It collects hellos until ``decide`` stops waiting.
 
     ``on_decided`` is called once, synchronously, from the call that made the decision possible.
     ``on_waiting`` is called whenever the reason to wait changes, and ``introduce`` whenever the
@@ -254,16 +257,18 @@ class Bootstrapper:
         self._decided = False
 
     def start(self) -> None:
-        """Evaluate the initial state, which can already decide for a cluster of one server."""
+        """Try to decide before any peer connects. A cluster of one server needs no hellos."""
         self._consider()
 
     def end_discovery(self) -> None:
-        """Call this once every running server that knows this address has had time to connect."""
+        """End the discovery period. Call this once every running server that knows this server's
+        address has had time to connect."""
         self._discovering = False
         self._consider()
 
     def before_input(self) -> None:
-        """Ignored: a stall matters only to a running node."""
+        """Do nothing. Only a running node uses this call, to detect that its process was
+        stalled."""
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         heard = self._hellos[peer] = Hello(**hello)
@@ -299,8 +304,9 @@ class Bootstrapper:
     def _show_consent(self) -> None:
         """Leave ``initial`` out of the hello while this server does not agree to a bootstrap.
 
-        Each initial member decides alone. If the others saw a matching digest, they would bootstrap
-        with this server as a voter, although it is still discovering or has a veto.
+        ``initial`` is the digest of the configured initial members. Each initial member decides
+        alone. If the others saw a matching digest, they would bootstrap with this server as a
+        voter, although it is still discovering or has a veto.
         """
         objects = self._discovering or self._veto is not None
         hello = replace(self._own, initial=b"") if objects else self._own

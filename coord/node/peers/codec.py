@@ -1,9 +1,11 @@
 """Encodes and decodes the frames that servers exchange. No I/O.
 
-A frame is ``u32 big-endian length ‖ msgpack``. The body is an array of messages, each ``[tag,
-*fields]``, or a map that holds a control message (``link`` lists them). Tags 1–99 are Raft's, and
-the rest are defined in ``messages``. This version sends one message per frame, so that the receiver
-of a large batch on a slow link sees that the sender is alive before all of it arrives.
+A frame is a 32-bit big-endian length followed by a msgpack body. The body is an array of messages,
+each ``[tag, *fields]``, or a map that holds a control message (the module ``link`` lists them).
+Tags 1–99 are Raft's, and the rest are defined in the module ``messages``.
+
+The sender puts only one message in each frame. When many messages cross a slow link, the receiver
+thus sees from the first frames that the sender is alive.
 """
 
 from __future__ import annotations
@@ -84,8 +86,9 @@ def _from_wire(fields: Any) -> Any:
 class FrameSplitter:
     """Splits a byte stream into frame bodies, and buffers an incomplete frame.
 
-    Invariant: fewer than ``bytes_max`` + one read are ever buffered. The chunks of a frame are
-    joined only once it is complete, because a large frame arrives in hundreds of reads.
+    Invariant: the buffer is smaller than ``bytes_max`` plus the size of one socket read. The chunks
+    of a frame are joined only once it is complete, because a large frame arrives in hundreds of
+    reads, and joining after each would copy it repeatedly.
     """
 
     __slots__ = ("_chunks", "_missing", "bytes_max")

@@ -1,4 +1,7 @@
-"""Dispatches the commands that the fast loop for single writes, ``apply_writes``, leaves out."""
+"""Applies a command from the log by calling the handler for its kind.
+
+Most single writes bypass this module and are applied by the faster loop in ``apply_writes``.
+"""
 
 from __future__ import annotations
 
@@ -78,11 +81,11 @@ def _cluster_command(ctx: ApplyContext, kind: int, arguments: list[Any]) -> Step
             _raise_feature_level(ctx, *arguments)
         case commands.EDIT_ACCOUNTS:
             yield from edit_accounts(ctx, *arguments)
-        # The next two commands also serve as barriers (``commands.level_barrier``). A barrier is
-        # logged before the feature level is raised, so that an older release stops at the unknown
-        # kind of entry. That release would miss the barrier if it opened a tree that had already
-        # applied it. Applying the barrier therefore raises the tree's format, which makes the older
-        # release refuse the tree.
+        # The next two commands also serve as barriers (``commands.level_barrier``): entries logged
+        # before the feature level is raised, at which an older release stops because it does not
+        # know their kind. That release would miss the barrier if it opened a tree that had already
+        # applied it. ``require_level`` therefore raises the tree's format version, which makes the
+        # older release refuse the tree.
         case commands.DROP_HISTORY:
             ctx.require_level(HISTORY_DROP_LEVEL)
             yield from drop_history(ctx, *arguments)

@@ -2,10 +2,12 @@
 
     server.ID=host:peerport:electionport:participant;clienthost:clientport
 
-A ``version=`` line gives the revision of the change in hexadecimal. Curator replaces its server
-list with the client addresses, and keeps its own if there are none. The client addresses are
-therefore listed only if every member has ``publish_client`` set. Otherwise all are left out, as
-ZooKeeper does with a static ``clientPort``.
+A ``version=`` line gives the revision of the change in hexadecimal.
+
+Curator replaces its server list with the client addresses that it finds here, and keeps its list if
+there are none. A partial list would hide servers from it, so the client addresses are listed only
+if every member has ``publish_client`` set. Otherwise all are left out, as ZooKeeper does with a
+static ``clientPort``.
 """
 
 from __future__ import annotations
@@ -50,8 +52,11 @@ def publish_members(ctx: ApplyContext, payload: bytes) -> None:
 
 
 def _servers(membership: Membership) -> bytes:
-    """One line per member, or b"" if any member has an address that cannot be dialled. Members with
-    an ``election_port``, which a reconfig request added before they started, are not checked."""
+    """One line per member, or b"" if any member has an address that cannot be dialled.
+
+    The check skips members with an ``election_port``. Only a server that a ZooKeeper reconfig
+    request added before the server had started has one.
+    """
     members = membership.members
     if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):
         return b""

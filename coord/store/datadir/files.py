@@ -48,7 +48,8 @@ _DRAFT_SUFFIX: Final = ".draft"
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Remove unfinished files. This runs before the log is opened, which may need the space."""
+    """Remove unfinished files. This runs before the log is opened, because opening the log may need
+    the disk space."""
     for path in directory.glob("*.new"):
         shutil.rmtree(path, ignore_errors=True)
     for path in (directory / SNAPSHOTS).glob("*" + _DRAFT):
@@ -130,7 +131,8 @@ class DirectoryTrees:
     def drop_others(self, generation: int, *, wait: bool) -> None:
         """Remove all other generations, including unfinished ones. Without ``wait``, their space is
         freed in the background."""
-        # If file descriptors run out, the next start removes what remains.
+        # Errors, such as running out of file descriptors, are ignored. The next startup removes the
+        # remaining generations.
         with suppress(OSError):
             for path in self._directory.glob(TREE_PREFIX + "*"):
                 if path != self._tree_directory(generation):
@@ -192,7 +194,7 @@ class DirectorySnapshotStorage:
         self._files[meta.checksum].check_sum()
 
     def write(self, env: Environment, txn: ReadTxn) -> SnapshotMeta:
-        """Write the tree as ``txn`` sees it to a durable draft, named after its checksum."""
+        """Write a durable snapshot of the tree as ``txn`` sees it to ``<sha256>.draft``."""
         assert isinstance(env, LmdbEnvironment)
         draft = self._directory / _DRAFT
         metadata = read_metadata(env, txn)
@@ -216,7 +218,8 @@ class DirectorySnapshotStorage:
             return 0
 
     def append(self, checksum: bytes, data: bytes) -> None:
-        """Append received bytes. A new transfer deletes the files of abandoned ones."""
+        """Append received bytes to the snapshot's ``.part`` file. Creating that file first deletes
+        the ``.part`` files of abandoned transfers."""
         part = self._part(checksum)
         try:
             if not part.exists():

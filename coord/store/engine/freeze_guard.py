@@ -1,8 +1,8 @@
-"""Makes a thread wait for a frozen file system without holding the interpreter lock.
+"""Keeps the process able to answer health probes while its file system is frozen (``fsfreeze``).
 
-Beginning or ending an LMDB read stores into the mapped lock file. On a file system that is frozen,
-as by ``fsfreeze``, that store blocks, and py-lmdb holds the interpreter lock meanwhile, so that no
-thread could answer a health probe. The guard first makes an empty write to a file, which also
+Beginning or ending an LMDB read transaction writes to LMDB's memory-mapped lock file. During a
+freeze that write blocks while py-lmdb holds the interpreter lock, which stops every thread. A
+thread therefore calls ``FreezeGuard.wait`` first. That makes an empty write to a file, which also
 blocks during a freeze but releases the interpreter lock.
 """
 

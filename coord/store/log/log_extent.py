@@ -16,7 +16,9 @@ _new: Final = tuple.__new__
 
 
 class LogExtent(NamedTuple):
-    """The log's extent as of one commit. ``marker`` describes the last compacted entry.
+    """The log's index range and terms as of one storage transaction.
+
+    ``marker`` describes the last entry that compaction has removed.
 
     Invariants: ``first`` is the index after the marker, or 1 without one, and first − 1 ≤ last.
     ``terms`` holds (first index of a term, term), ascending in both. If it is not empty, its first
@@ -111,10 +113,11 @@ def read_extent(
 
 
 class LogStarts:
-    """The first index of each record, ascending. Records before the log's start are obsolete.
+    """Tracks the first index of each stored record (an entry batch), in ascending order.
 
-    This lets compaction delete records without a scan. The engine keeps deleted records until the
-    next checkpoint, so each scan for the oldest record would be slower than the last.
+    A record that ends before the log's start is *obsolete*. Compaction finds such records here
+    instead of scanning the log. The storage engine keeps deleted records until the next checkpoint,
+    so each scan for the oldest record would be slower than the last.
     """
 
     __slots__ = ("_first", "_gone", "_starts", "has_obsolete")
@@ -122,8 +125,8 @@ class LogStarts:
     def __init__(self, starts: Iterable[Index], first: Index) -> None:
         self._starts = array("Q", starts)
         self._gone = 0
-        """The number of leading items that ``take_obsolete`` has returned. They are removed from
-        the array once they make up more than half of it."""
+        """The number of items at the front of ``_starts`` that ``take_obsolete`` has already
+        returned. They are removed once they make up more than half of the array."""
         self._first = first
         self.has_obsolete = self._find_obsolete()
         """Whether there is an obsolete record."""
@@ -187,8 +190,8 @@ class LogVolume:
             self._total, self._last = size, last
 
     def add(self, last: Index, size: int) -> None:
-        """Count a written entry batch of ``size`` bytes that ends at ``last``. Truncated entries
-        still count, until a snapshot covers them."""
+        """Count a written entry batch of ``size`` bytes that ends at index ``last``. If the batch
+        replaces truncated entries, their bytes still count until a snapshot covers them."""
         while len(self._samples) > 1 and self._samples[-1][0] >= last:
             self._samples.pop()
         self._total += size
@@ -197,7 +200,8 @@ class LogVolume:
             self._samples.append((last, self._total))
 
     def compact(self, first: Index, last: Index) -> None:
-        """Move the log's start to ``first``. If ``last`` is lower, the log is empty."""
+        """Move the log's start to ``first``. ``last`` is the log's last index, which is below
+        ``first`` if the log is empty."""
         if last < first:
             self._samples, self._last = [(last, self._total)], last
             return

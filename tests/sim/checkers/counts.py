@@ -1,4 +1,4 @@
-"""Checks the znode counts that servers report by replaying the log in the reference model."""
+"""Checks servers' reported znode counts against a replay of the log in the reference model."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Checks the reads and watches of a connection that its roles confine to parts of the tree.
+"""Checks reads and watches against a user's roles, which may grant only parts of the tree.
 
 The check precedes the lookup, so a reply does not reveal whether a path outside the grants exists.
-Writes are checked when they are applied, and each path of a setWatches request when its watch is
-restored.
+Two kinds of request are checked elsewhere: a write when it is applied, and setWatches as each of
+its watches is restored.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
 
 _BEFORE_LOGIN: Final = frozenset({rq.Auth, rq.Sasl, rq.Ping, rq.HangUp, rq.Connect, rq.Admin})
-"""The requests that pass this check without a login. The handlers of Connect and Admin check the
-login themselves."""
+"""The requests that ``screened`` lets through without a login. The handlers of Connect and Admin
+check the login themselves."""
 _READS_PATH: Final = frozenset(
     {rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.CountDescendants, rq.ListWatch}
 )
@@ -31,7 +31,8 @@ _WATCHES_PATH: Final = frozenset({rq.Watch, rq.AddWatch})
 
 
 def screened(conn: Connection, request: Any) -> Any:
-    """The request to serve, or the NoAuthError to reply with."""
+    """Return ``request`` if the connection's login and roles permit it, and otherwise the
+    NoAuthError to reply with."""
     kind, who = type(request), conn.identities_here
     if conn.needs_login and kind not in _BEFORE_LOGIN:
         return NoAuthError(authorization.LOGIN_REQUIRED)
@@ -49,8 +50,9 @@ def screened(conn: Connection, request: Any) -> Any:
 
 
 def ancestor_stat(reader: TreeReader, path: str, who: authorization.Who) -> bytes | None:
-    """Return the packed Stat of ``path`` if the roles of ``who`` do not cover it but grant a path
-    below it, and otherwise None. Raises NoNodeError, NoAuthError."""
+    """Return the packed Stat of an ancestor of a granted path, so that a client can browse to the
+    grant. Returns None if the roles of ``who`` cover ``path`` itself or grant nothing below it.
+    Raises NoNodeError, NoAuthError."""
     if not authorization.leads_to_grant(path, who):
         return None
     found = reader.acl(path)
@@ -65,7 +67,8 @@ def ancestor_page(
 ) -> tuple[list[str], bool]:
     """Return a page of the ``names`` that exist below ``path``, and whether more follow.
 
-    ``names`` comes from ``names_toward_grants``. A ``limit`` of 0 means no limit.
+    ``names`` are the children of ``path`` that lead to the client's grants
+    (``names_toward_grants``). A ``limit`` of 0 means no limit.
     """
     page: list[str] = []
     stem = join(path, "")

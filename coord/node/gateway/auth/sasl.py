@@ -40,7 +40,8 @@ class SaslLogins:
         self._random_bytes = random_bytes
 
     def serve(self, conn: Connection, xid: int, request: rq.Sasl) -> None:
-        """Reply with the next token. By default a failure ends the connection."""
+        """Reply with the server's next SASL token. A failure closes the connection, unless
+        ``allow_sasl_failed_clients`` applies."""
         if conn.sasl.exchange is not None or sasl.is_gssapi(request.token):
             self._kerberos(conn, xid, request.token)
             return

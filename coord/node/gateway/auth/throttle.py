@@ -34,7 +34,7 @@ def source_of(address: str) -> str:
 
 @lru_cache(maxsize=4_096)
 def _source_of_host(text: str) -> str:
-    """Cached, because parsing the address would slow every login."""
+    """``source_of`` for a bare host. Cached, because parsing the address would slow every login."""
     host = ip_of(text) or ""
     return str(ipaddress.ip_network((host, 64), strict=False)) if ":" in host else host
 
@@ -43,12 +43,14 @@ class Throttle:
     """The token buckets of one server.
 
     A password attempt is charged before its check completes, so that parallel guesses count too.
-    ``name`` is None for a Kerberos token, which reveals its user only if it is valid.
+    The methods take the user's ``name``, or None for a Kerberos token, which reveals its user only
+    if it is valid.
     """
 
     def __init__(self) -> None:
         self._full_ms: dict[tuple[str, str | None], int] = {}
-        """When the bucket of (source, user name), or of (source, None), is full again."""
+        """The time at which each bucket will be full again. The key is (source, user name) for a
+        PER_USER bucket, and (source, None) for a PER_SOURCE bucket."""
         self._known: dict[tuple[str, str], None] = {}
         """(source, user name) of successful logins, oldest first."""
 

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from coord.node.ports import Clock
 
 WAIT_MS_MAX: Final = 2_000
-"""How long ``ReadRounds.wait`` waits for a round. Failed logins and administrative requests use it
-to bring this server's state, such as its accounts, up to date."""
+"""How long ``ReadRounds.wait`` waits for a round. Administrative requests and failed logins call
+``wait`` to bring this server's state, such as its user accounts, up to date."""
 
 
 class ReadRounds:
@@ -40,7 +40,8 @@ class ReadRounds:
         self._driver = driver
         self._clock = clock
         self._callbacks: deque[tuple[int, int, Callable[[bool], None]]] = deque()
-        """(round, deadline, callback). Invariant: rounds and deadlines ascend."""
+        """(round id, deadline, callback) for each pending ``wait``. Invariant: the ids and
+        deadlines ascend."""
 
     def join(self) -> int:
         """Request a new round, and return the id that it will have."""
@@ -59,7 +60,8 @@ class ReadRounds:
         self.readers.pop(conn, None)
 
     def wait(self, done: Callable[[bool], None]) -> None:
-        """Call ``done`` with True after a new round, or with False after WAIT_MS_MAX."""
+        """Request a new round. Call ``done(True)`` once it is confirmed, or ``done(False)`` if that
+        takes longer than WAIT_MS_MAX."""
         self._callbacks.append((self.join(), self._clock.monotonic_ms() + WAIT_MS_MAX, done))
 
     def start(self) -> None:
@@ -78,7 +80,8 @@ class ReadRounds:
         self.is_wanted = True
 
     def run_callbacks(self) -> None:
-        """Called periodically and after each confirmed round."""
+        """Run the ``wait`` callbacks whose round is confirmed or whose deadline has passed. Called
+        periodically and after each confirmed round."""
         while self._callbacks:
             round_id, deadline_ms, done = self._callbacks[0]
             is_confirmed = round_id <= self.confirmed

@@ -1,7 +1,8 @@
-"""Caches the child lists of small directories, so that an unchanged one is read once.
+"""Caches the child names of znodes with few children, so that an unchanged list is read only once.
 
 Every create or delete of a child changes the parent's Stat, and a recreated parent has a new czxid.
-An entry is therefore valid exactly while the Stat is the same, and apply need not invalidate it.
+A cached list is therefore valid while the parent's Stat is the same, and applying a write need not
+invalidate the cache.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ CACHE_BYTES_MAX: Final = 8 * MIB
 LIST_BYTES_MAX: Final = 256 * KIB
 _ENTRY_BYTES: Final = 400
 _NAME_BYTES: Final = 60
-"""The memory overhead of each name in a cached list. _ENTRY_BYTES is that of the list itself."""
+"""The memory overhead of each name in a cached list. _ENTRY_BYTES is the overhead per list."""
 
 
 class ShortListing:
-    """All child names of a znode at one Stat, also in ZooKeeper's encoding. Never modified."""
+    """A znode's child names as of ``stat``. ``packed`` holds the same names in ZooKeeper's wire
+    encoding. Never modified."""
 
     __slots__ = ("names", "packed", "size", "stat")
 

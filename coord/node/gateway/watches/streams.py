@@ -104,9 +104,13 @@ class Streams:
         self._subtrees.update(changes)
 
     def fall_behind(self, conn: Connection, heard: Heard, revision: int) -> Heard:
-        """Switch a connection's persistent and recursive streams to replaying history after
-        ``revision``, at the pace of the client. Returns the events that must still be queued."""
-        # Events must precede the replies that reflect them, so no reply may be pending.
+        """Stop queueing events for the streams of a client that reads too slowly.
+
+        The open streams in ``heard`` instead replay the history after ``revision``, at the client's
+        pace. Returns the rest of ``heard``, whose events must still be queued.
+        """
+        # A client must receive an event before any reply that reflects the change. A pending reply
+        # could overtake the replayed events, so a busy connection does not switch to replay.
         is_busy = conn.in_flight or conn.pause_reasons & ~int(Pause.CONGESTED)
         if is_busy or revision < self._tree.reader.floor:
             return heard
@@ -124,7 +128,7 @@ class Streams:
         return rest
 
     def bookmark(self) -> None:
-        """Send bookmarks to idle streams, and drop unused caches. Called every half BOOKMARK_MS."""
+        """Send bookmarks to idle streams, and drop unused caches. Called twice per BOOKMARK_MS."""
         since, self._bookmarked = self._bookmarked, self._tree.reader.revision
         self._scheduler.run(self._send_bookmarks(since), named("bookmarks"))
         self._catch_up.expire()
@@ -139,7 +143,8 @@ class Streams:
                 if self._registry.is_open(stream):
                     frame = bookmark_frame(conn, stream.watch_id, self._tree.reader.revision)
                     self._replies.send(conn, frame)
-            self._replies.flush()  # Write now, so that the scheduler times it with this step.
+            # Write to the sockets now, so that the scheduler counts that time as part of this step.
+            self._replies.flush()
             yield
 
     def has_any(self, conn: Connection) -> bool:
@@ -147,7 +152,8 @@ class Streams:
         return self._registry.count_of(conn) > 0 or bool(conn.pause_reasons & int(Pause.REPLAY))
 
     def drop(self, conn: Connection) -> None:
-        """Remove the watches of a closed connection in steps, so some may still match meanwhile."""
+        """Remove the watches of a closed connection. This runs in steps, so changes may still match
+        some of the watches until it finishes."""
         if self._registry.count_of(conn):
             self._scheduler.run(self._drop(conn), named("drop watches"))
 

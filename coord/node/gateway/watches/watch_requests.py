@@ -51,7 +51,8 @@ class WatchRequests:
         }
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
-        """Reply now, or to setWatches from a job. Raises CoordError."""
+        """Answer a watch request. setWatches runs as a job, and the others are answered at once.
+        Raises CoordError."""
         if type(request) is rq.SetWatches:
             self._jobs.start(conn, xid, request, self._set(conn, xid, request))
             return
@@ -75,9 +76,9 @@ class WatchRequests:
                 yield
             event = self._restore(conn, kind, path, request.revision)
             if kind in _ONE_SHOTS and self._tree.reader.is_restricted:
-                # ``load_acl`` yields if the ACL is long. That is needed even without an event,
-                # because ``_restore`` has spent time reading the znode's record, which includes the
-                # ACL.
+                # Load the ACL that ``_tell`` checks. ``load_acl`` yields to the event loop if the
+                # ACL is long. It is called even without an event, for the sake of that yield:
+                # ``_restore`` has just spent time reading the long ACL with the znode's record.
                 yield from self._tree.reader.load_acl(path)
                 if event is not None:  # The znode may have changed during the load.
                     event = self._restore(conn, kind, path, request.revision)
