@@ -61,7 +61,8 @@ def _pre_vote(raft: Raft) -> None:
 
 
 def _ask(raft: Raft, node: NodeId) -> None:
-    """Send a pre-vote request. It bypasses ``Raft.send``, since it depends on no durable state."""
+    """Send a pre-vote request. ``Raft.send`` would hold it back until its term is durable, but a
+    pre-vote only proposes a term and does not store it."""
     term, asked_at = Term(raft.term + 1), raft.pre_vote_asked_at
     last, last_term = raft.log.last, raft.log.last_term
     raft.messages.append(
@@ -259,7 +260,8 @@ def link_lost(raft: Raft, peer: NodeId) -> None:
 
 
 def leader_is_alive(raft: Raft, leader: NodeId) -> None:
-    """Follow the sender of a leader's message in the current term, and reset the election timer."""
+    """Handle any message from the current term's leader: become its follower, and reset the
+    election timer."""
     if raft.leader not in (NO_NODE, leader):
         detail = f"{raft.leader} and {leader} lead term {raft.term}"
         raise InvariantViolation("election-safety", detail)

@@ -47,7 +47,8 @@ class Handmade:
     def change_accounts(
         self, arguments: dict[str, Any], edits: list[tuple[bytes, bytes | None]]
     ) -> AccountRequest:
-        """Record an operator's request that is committed as these edits and acknowledged."""
+        """Record a successful request to change the accounts, and commit ``edits`` as its log
+        entry."""
         request = AccountRequest(arguments, self._tick(), code=0, body=("",))
         self._tick()
         self._commit(

@@ -42,10 +42,10 @@ def choose_core(cluster: Cluster) -> list[int]:
 def _can_lead(one: Member, core: list[Member], committed: int) -> bool:
     """Whether the servers in ``core`` can elect ``one`` and continue without the others.
 
-    Its log must have every committed entry, and a majority of its voters (of both sets, in a joint
-    configuration) must be in ``core`` with logs that are no newer. This must also hold if joining
-    learners count as voters, because the leader considers an unreachable learner alive for an
-    election timeout and may still promote it.
+    The log of ``one`` must have every committed entry. A majority of the voters in its membership
+    (of both sets, in a joint configuration) must be in ``core`` and have logs no newer than its
+    own. This must also hold if joining learners count as voters, because the leader considers an
+    unreachable learner alive for an election timeout and may still promote it.
     """
     view = one.durable(one.key)
     if view is None or view.last_index() < committed:
@@ -72,11 +72,11 @@ def _position(member: Member) -> tuple[int, int]:
 
 
 class Settled:
-    """Checks that the servers that are healed last do not depose the healed majority's leader.
+    """Checks that healing the remaining servers does not depose the leader of the first majority.
 
     The check is skipped if a change of leader would be legitimate: some server knows a later term,
     a leadership transfer is in progress, the leader is not a voter or is in a joint configuration,
-    or the membership changes afterwards.
+    or the membership changes before ``check`` is called.
     """
 
     def __init__(self, cluster: Cluster) -> None:

@@ -224,7 +224,8 @@ def test_a_repeat_with_the_first_answer_passes() -> None:
     ],
 )
 def test_a_repeat_with_another_answer_is_named(change: dict[str, Any], rule: str) -> None:
-    """A resent write is reported if its revision, code or body differs, or its result is gone."""
+    """The checker reports a reply to a resent write that differs from the original reply in
+    revision, code or body, or that says that the result is unknown."""
     history, again = _sent_again()
     for name, value in change.items():
         setattr(again, name, value)
@@ -263,8 +264,8 @@ def _asked_after(outcome: str, seq: int, revision: int = 0) -> list[str]:
     [("applied", 2, 3), ("not applied", 3, 0), ("unknown", 2, 0), ("not yet", 2, 0)],
 )
 def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> None:
-    """The checker accepts an answer about a write that gives its true outcome or leaves the outcome
-    open."""
+    """A query about a write's outcome may be answered with the true outcome, "unknown" or "not
+    yet". The checker accepts all three."""
     assert _asked_after(outcome, seq, revision) == []
 
 
@@ -273,7 +274,8 @@ def test_the_fate_of_a_write_is_told(outcome: str, seq: int, revision: int) -> N
     [("applied", 2, 2), ("applied", 3, 4), ("not applied", 2, 0)],
 )
 def test_a_false_fate_is_named(outcome: str, seq: int, revision: int) -> None:
-    """An answer is reported if it has the wrong revision, invents a write or denies a real one."""
+    """The checker reports an answer about a write's outcome that gives the wrong revision, or that
+    is wrong about whether the write was applied."""
     (problem,) = _asked_after(outcome, seq, revision)
 
     assert problem.startswith("exactly_once/fate: ")

@@ -1,4 +1,5 @@
-"""Tests of the model's quotas and membership under /zookeeper, and of the ``counts`` checker."""
+"""Tests of the ``counts`` checker, and of the quota and membership znodes under /zookeeper in the
+simulator's reference model of the tree."""
 
 from __future__ import annotations
 
@@ -34,8 +35,8 @@ def _stats(made: Handmade) -> bytes:
 
 
 def test_a_subtree_is_counted_when_its_count_begins_and_from_then_on() -> None:
-    """A quota's stats znode counts the existing znodes and bytes and follows later writes, without
-    its version changing."""
+    """A quota's stats znode starts with the subtree's existing znodes and bytes, and later writes
+    update these counts. The stats znode's version stays 0."""
     made = _limited(b"count=9,bytes=99")
     assert _stats(made) == b"count=2,bytes=3"
 
@@ -101,7 +102,8 @@ def _membership(*members: tuple[int, int, str, str]) -> bytes:
 
 
 def test_a_membership_is_published_by_its_addresses() -> None:
-    """Members are published as participants and observers if all have usable addresses."""
+    """/zookeeper/config lists voters as participants and learners as observers. It is empty if any
+    member lacks a usable address."""
     voter, learner = (1, 0, "n1:7000", "n1:1"), (2, 1, "n2:7000", "n2:1")
 
     assert published(_membership(voter, learner)) == (
@@ -112,8 +114,8 @@ def test_a_membership_is_published_by_its_addresses() -> None:
 
 
 def test_the_published_membership_changes_when_it_reads_otherwise() -> None:
-    """/zookeeper/config is rewritten only when the published members change. It then gets a new
-    version and revision, and becomes empty if an address is unusable."""
+    """/zookeeper/config gets a new version and revision only when the member list in it changes. An
+    unusable address makes it empty."""
     model = Model()
     one = _membership((1, 0, "n1:7000", "n1:1"))
 

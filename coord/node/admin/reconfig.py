@@ -67,7 +67,8 @@ class Reconfigurer:
         self._is_allowed = context.settings.reconfig
 
     def serve(self, conn: Connection, xid: int, request: rq.Reconfig) -> None:
-        """Answer with the new /zookeeper/config once it is applied here. Raises CoordError."""
+        """Ask the leader for the change, and reply with the new /zookeeper/config once this server
+        has applied it. Raises CoordError."""
         arguments = self._checked(conn, request)
         conn.pause(Pause.RECONFIG)
         change = rq.Admin(rq.MEMBER_CHANGE, arguments)
@@ -93,8 +94,8 @@ class Reconfigurer:
     def _decided(
         self, conn: Connection, xid: int, arguments: dict[str, Any], outcome: list[Any] | CoordError
     ) -> None:
-        """Handle the leader's answer: report a refusal, or wait until the change is applied
-        here."""
+        """Handle the leader's answer: report a refusal, or wait until this server has applied the
+        change."""
         if conn.phase is Phase.CLOSED:
             return
         if isinstance(outcome, CoordError):
@@ -107,7 +108,7 @@ class Reconfigurer:
     def _await(
         self, conn: Connection, xid: int, votes: dict[int, bool | None], since_ms: int
     ) -> None:
-        """Poll until the change is applied here, and then reply.
+        """Poll until this server has applied the change, and then reply.
 
         ``votes`` maps each expected member to whether it is to vote, or to None if the request did
         not name it.

@@ -88,20 +88,24 @@ SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_ROWS_AT_ONCE: Final = 500
-"""The history rows that are handled before yielding to the event loop. A page can be far longer,
-because it includes all changes that one transaction made to the znode."""
+"""How many rows of a znode's history are processed before yielding to the event loop. A page can
+have far more rows, because the changes of one transaction are never split across pages."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 """A page of history ends once this many bytes of large transactions have been read in search of the
 znode's changes."""
 HISTORY_BYTES_MAX: Final = 512 * KIB
-"""The bytes of values on one page. The page ends with the revision that exceeds this."""
+"""The size limit for a page of history, counting values and identities. The revision that exceeds
+the limit is the last one on the page."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
 """A page also ends once its encoded ACLs exceed this size. ``_page`` does not decode ACLs longer
 than UNPACED_BYTES_MAX, so it cannot count their identities towards HISTORY_BYTES_MAX."""
 RECONFIGURE: Final = "reconfigure"
-"""The MEMBER_CHANGE action that takes ``joining`` ([[id, votes]]), ``leaving`` ([id]) and ``keep``
-(whether members that are not named stay), and optionally ``addresses``
-([[id, peer, client, election port]])."""
+"""The MEMBER_CHANGE action that adds and removes several servers at once.
+
+Its arguments are ``joining`` (a list of [id, whether it votes]), ``leaving`` (a list of ids),
+``keep`` (whether members in neither list stay) and optionally ``addresses`` (a list of [id, peer
+address, client address, election port]).
+"""
 LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.FINALIZE_UPGRADE})
 FOR_BACKUPS: Final = frozenset({rq.BACKUP, rq.BACKUP_READ})
 FOR_OPERATORS: Final = FOR_BACKUPS | LEADER_ONLY | {rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY}
@@ -170,7 +174,7 @@ class Admin:
     # --- from a client --------------------------------------------------------------------------
 
     def serve(self, conn: Connection, xid: int, request: rq.Admin) -> None:
-        """Answer a client's request, from a job if it can be long."""
+        """Answer a client's request. A request that may take long runs as a job."""
         if request.op in SHOW_THE_TREE or request.op in (rq.USAGE, rq.SEARCH):
             self._context.jobs.add(conn, xid, request, self.call_in_steps(conn, xid, request))
         else:
@@ -227,7 +231,8 @@ class Admin:
                 return
             request = request._replace(arguments={**arguments, "before": before})
             if len(path) > REMEMBERED_MAX:
-                # Each change stores the path twice, so a long path makes the search above slow.
+                # Yield before doing more work, because ``history_start`` is slow for a long path:
+                # each change that it reads contains the path twice.
                 yield
         if conn.needs_login or request.op not in self._stepped:
             self.call(conn, xid, request)
@@ -250,7 +255,8 @@ class Admin:
         try:
             if not is_current:
                 raise NotLeaderError("this server cannot confirm the user's roles; try again")
-            # Skip a closing connection, because its credential may have been revoked meanwhile.
+            # Ignore the request if the connection is being closed, because the reason may be that
+            # its credential was revoked while the request waited.
             if conn.is_served:
                 self._require_operator(conn)
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
@@ -396,7 +402,8 @@ class Admin:
         return [members, raft.membership.is_joint, waiting]
 
     def _member_change(self, arguments: dict[str, Any]) -> tuple[Membership, list[Any]]:
-        """The membership to propose, which for a dry run is the current one, and the answer."""
+        """Return (the membership to propose, the body of the reply). For a dry run, the membership
+        is the current one."""
         if arguments["action"] == RECONFIGURE:
             change = self._membership_manager.reconfigure(
                 *_reconfiguration(arguments), _addresses(arguments)
@@ -491,11 +498,11 @@ class Admin:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Return a value to pass to ``history`` in place of ``before``. It selects the same page,
-        but saves ``history`` a search.
+        """Search for the start of the page of history that precedes revision ``before``.
 
-        For a client that may not read the znode, ``before`` is returned as is. Raises
-        BadArgumentsError, NoAuthError.
+        Passing the result to ``history`` as its ``before`` selects the same page without repeating
+        the search. For a client that may not read the znode, ``before`` is returned unchanged.
+        Raises BadArgumentsError, NoAuthError.
         """
         authorization.require_role(path, READ, who)
         yield from self.reader.load_last_acl(path)
@@ -670,9 +677,12 @@ def _checking_arguments(op: int) -> Iterator[None]:
 
 
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
-    """Return ``field``, the first field of a reply, which contains the znode ``states``. If those
-    have many ACL entries and writer identities, return it already encoded, yielding to the event
-    loop during the encoding."""
+    """Prepare the first field of a reply so that encoding the reply does not block the event loop.
+
+    ``states`` are the znode states inside ``field``. If they have many ACL entries and writer
+    identities, ``field`` is encoded here in steps and returned encoded. Otherwise it is returned
+    unchanged.
+    """
     counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
     if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
         return (yield from packed_in_steps(field))

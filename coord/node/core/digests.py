@@ -1,7 +1,8 @@
 """Compares the state digests that servers computed at the same log index. No I/O.
 
-Apply is deterministic, so a difference indicates undetected corruption or a bug. A server that
-disagrees with the majority is considered wrong, even if it is the leader.
+A *sample* is one server's digest at one index. Applying the log is deterministic, so a difference
+between samples indicates undetected corruption or a bug. A server that disagrees with the majority
+is considered wrong, even if it is the leader.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ class DigestSamples:
 
     @property
     def is_split(self) -> bool:
-        """Whether a sample had no majority, and the voters have not all agreed on a later one."""
+        """Whether some index had the verdict SPLIT, and the voters have not all agreed at a later
+        index."""
         return self._split_at > self._agreed_at
 
     def note(self, node: NodeId, index: int, digest: int, voters: Collection[NodeId]) -> Verdict:

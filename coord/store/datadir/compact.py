@@ -1,12 +1,12 @@
-"""Returns the unused space of a stopped server's files to the file system (``coord compact``).
+"""Shrinks the files of a stopped server to free disk space (``coord compact``).
 
 LMDB reuses free pages but never shrinks a file, so the tree's file and the log's file are replaced.
-The tree is rebuilt from a new snapshot, which also makes the older snapshots and the log before it
-unnecessary. The rest of the log is copied.
+The tree is rebuilt from a new snapshot. The older snapshots and the log entries that the new one
+covers are deleted, and the remaining entries are copied to a new log file.
 
-An interruption leaves a directory from which a server can start. The last step is the rename of a
-verified copy, and the others are operations that a running server also performs. The only extra
-space needed is that of the new snapshot.
+A server can start from the directory even if the command is interrupted. The last step atomically
+renames a verified copy of the log, and all earlier steps are operations that a running server also
+performs. The only extra space needed is that of the new snapshot.
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ def compact(directory: Path, on_step: Callable[[str], None]) -> Compacted:
             before = _sizes(directory)
             with closing(open_log_reader(directory / LOG, live=False)) as env:
                 node_id = RaftLog(env).identity.node_id
-            # The disk may be full. The server creates this file of spare space again at startup.
+            # Free the reserved space, since the disk may be full. The server recreates the file at
+            # startup.
             (directory / RESERVE_FILE).unlink(missing_ok=True)
         # The server's settings are unknown here. Any file system is allowed, because the server has
         # already accepted this one. The map size need not be exact, because LMDB enlarges a map
@@ -138,7 +139,8 @@ def _keep_one_snapshot(store: MemberStore) -> None:
 
 def _copy_log(log: Path) -> None:
     """Replace the log's LMDB file by a copy that has the same records and no free pages."""
-    fresh = log.with_name(log.name + ".new")  # Startup removes it after a crash.
+    # If a crash leaves this directory behind, the server removes it at startup.
+    fresh = log.with_name(log.name + ".new")
     copy = fresh / DATA_FILE
     fresh.mkdir(modes.SUBDIRECTORY)
     try:
@@ -151,13 +153,15 @@ def _copy_log(log: Path) -> None:
             shutil.copyfileobj(image, file)
         shutil.copymode(log / DATA_FILE, copy)
         sync_file(copy)
-        for name in (REDO_FILE, FLOOR_FILE):  # These let verification detect a lost commit.
+        # Verification needs these two files to detect that the copy lacks a commit.
+        for name in (REDO_FILE, FLOOR_FILE):
             (fresh / name).symlink_to((log / name).absolute())
         verify_log_in_child(fresh)
-        # LMDB selects the meta page by the transaction id in the lock file, and resets that id only
-        # if no process has the file open. A child process that was verifying the log for a killed
-        # server may still have it open. The copy starts again at id 1, so a leftover even id would
-        # select its empty meta page.
+        # Delete the lock file, because its transaction id belongs to the old data file. LMDB uses
+        # that id to choose between its two meta pages, and resets the id only if no process has the
+        # lock file open. A child process that was verifying the log for a killed server may still
+        # have it open. The copy starts again at id 1, so a leftover even id would select the copy's
+        # empty meta page.
         (log / "lock.mdb").unlink(missing_ok=True)
         copy.replace(log / DATA_FILE)
         sync_directory(log)

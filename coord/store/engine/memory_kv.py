@@ -1,8 +1,9 @@
 """The key-value engine in memory, for tests and the simulator.
 
-It is a copy-on-write tree of depth two: a table is a tuple of leaves, and a commit copies the
-leaves it changed. A reader or a crash image is a reference to a root, and commits are dropped by
-returning to an older root.
+The data is a copy-on-write tree of depth two: a table is a tuple of leaves, and a transaction
+copies the leaves that it changes. Each committed state, called an *image*, is therefore immutable
+and cheap to keep. A reader holds a reference to one image, and a simulated power loss returns to an
+older one.
 """
 
 from __future__ import annotations
@@ -389,7 +390,7 @@ class MemoryEnvironment:
         return list(self._pending)
 
     def publish(self, root: Image | None) -> None:
-        """Commit ``root`` for MemoryWriteTxn, or abort the transaction if ``root`` is None."""
+        """End the write transaction. Make ``root`` the committed state, or abort if it is None."""
         self._writing = False
         if root is None:
             return

@@ -43,7 +43,8 @@ def changes_backwards(
                     if row.revision <= (journal := new_journal()).floor:
                         return
                     packed = journal.record(row, number)
-                if prefix in packed:  # Most entries need no decoding.
+                # Skip the decoding if the bytes do not contain ``root``, as is usual.
+                if prefix in packed:
                     yield from _matching(row, packed, root)
         newest = start
         yield None

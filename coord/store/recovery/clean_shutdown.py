@@ -1,8 +1,9 @@
 """Decides from the clean-shutdown marker whether the tree's file is safe to open.
 
 The tree is not synced on commit, so a power loss can corrupt it in ways that make LMDB abort. The
-marker, kept in the durable log, records the tree's file and the boot under which it was last
-written. An unsafe tree is rebuilt from a snapshot and the log without being opened.
+marker is kept in the durable log. It records the device and inode of the tree's file, whether the
+file was closed cleanly, and the kernel's boot id when the file was last written. An unsafe tree is
+rebuilt from a snapshot and the log without being opened.
 """
 
 from __future__ import annotations
@@ -33,12 +34,12 @@ def read_boot_id(path: Path = BOOT_ID) -> str:
 def why_unsafe(
     shutdown_marker: CleanShutdownMarker, file: FileIdentity | None, boot_id: str
 ) -> str | None:
-    """The reason not to open the tree, or None. ``file`` identifies the file now at the tree's
-    path.
+    """Return the reason not to open the tree, or None if it is safe.
 
-    The file must be the one that the marker names, because a copy may have been taken during a
-    write. A clean tree was synced, so it is safe after any reboot. A dirty tree is safe only within
-    the same boot, in which the page cache still holds its unsynced pages.
+    ``file`` identifies the file now at the tree's path. It must be the one that the marker names,
+    because a copy may have been taken during a write. A tree that was closed cleanly was synced, so
+    it is safe after a reboot. Any other tree is safe only until the machine reboots, because its
+    unsynced pages may exist only in the page cache.
     """
     if file is None:
         return "the tree file is missing"

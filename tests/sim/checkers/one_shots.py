@@ -73,7 +73,8 @@ class Timeline:
 
 
 class _Standing:
-    """One standing watch. All its events up to revision ``_told`` are accounted for."""
+    """Checks one standing watch. Each event up to revision ``_told`` has either arrived or been
+    reported as missing."""
 
     def __init__(self, name: str, heard: Heard, told: int) -> None:
         self._name = name
@@ -125,8 +126,8 @@ class Watches:
         """The revision at which each one-shot watch was armed, by (table, path)."""
         self._standing: dict[tuple[str, int], _Standing] = {}
         self._meanwhile: list[Fired] = []
-        """Events that fired while watches were being restored, and so have no revision. They are
-        checked when the reply to ``set_watches`` arrives."""
+        """Events that ``set_watches`` fired for changes that the client missed while disconnected.
+        They carry no revision, and are checked when the reply to ``set_watches`` arrives."""
 
     def problems(self) -> Iterator[str]:
         for item in self._items:

@@ -95,10 +95,11 @@ class _Stream:
         return [f"watches/newer-state: {self.name}: a reply at {revision} before event {owed}"]
 
     def is_compacted(self, compactions: set[int]) -> bool:
-        """Whether a resume was refused because of compaction, at a revision between the last event
-        received and the next one expected.
+        """Whether the next expected event may have been lost to compaction.
 
-        ``compactions`` has the revisions from which a resume was refused.
+        ``compactions`` has the revisions from which the client tried to resume and was refused
+        because they were compacted. The result is True if one of them is at or after the last event
+        received and before the next one expected.
         """
         owed = self._heard.after(self.told)
         return any(self.newest <= compacted < owed for compacted in compactions)
@@ -330,7 +331,8 @@ def _check_listings(history: History) -> list[str]:
 
 
 def _listed(model: Model, subscription: Subscription) -> dict[str, tuple[bytes | None, bytes]]:
-    """The expected listing: the readable znodes among the path and its children or descendants."""
+    """Return the listing that the subscription should get: the znode at its path and that znode's
+    children, or all descendants if it is recursive. Unreadable znodes are left out."""
     path, values = subscription.path, subscription.values
     below = path if path == "/" else f"{path}/"
     deep = subscription.mode == RECURSIVE

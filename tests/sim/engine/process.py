@@ -18,8 +18,8 @@ PPM: Final = 1_000_000
 class ProcessClock:
     """The monotonic and wall clocks of one machine. Implements ``coord.node.ports.Clock``.
 
-    Both run faster than true time, which is the kernel's, by ``rate_ppm`` parts per million.
-    Changing ``wall_offset_ms`` steps the wall clock.
+    Both run ``rate_ppm`` parts per million faster than *true time*, which is the time of the
+    simulator's kernel. Changing ``wall_offset_ms`` makes the wall clock jump.
     """
 
     def __init__(self, kernel: Kernel, *, rate_ppm: int = 0, boot_ms: int = 0) -> None:

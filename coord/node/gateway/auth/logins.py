@@ -1,7 +1,8 @@
-"""Keeps each connection's identities current: at login, and when accounts change.
+"""Handles logins, and keeps each connection's permissions current when accounts change.
 
-A connection that loses its credential or part of its grants is closed. Its client reconnects to the
-same session and is authorized again, so no watch or long request outlives a revocation.
+The *accounts* are the replicated users, roles and tokens. A connection is closed if its credential
+is revoked or it loses any of its grants. Its client reconnects to the same session and is
+authorized again, so no watch or long request outlives a revocation.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ LOGIN_MS_MAX: Final = 30_000
 """How long a connection may stay anonymous if a login is required. ZooKeeper clients can send
 credentials only after their session is open, and a person may have to type them."""
 LOG_INTERVAL_MS: Final = 1_000
-"""Limits the warnings about clients of another ensemble, which keep reconnecting."""
+"""The minimum time between warnings about clients that expect another ensemble. Such clients keep
+reconnecting and would flood the log."""
 
 Affected = tuple[Connection, authorization.Who]
 """A connection, and its identities and grants before a change of the accounts."""
@@ -54,11 +56,12 @@ class Logins:
         self._replies = context.replies
         self._propose = context.forwarder.forward
         self._accounts: Accounts | None = verifier.accounts()
-        """The accounts that ``take_affected`` compares with. None if a login has used newer ones
-        meanwhile, so that every connection must be checked again."""
+        """The accounts as of the last call of ``take_affected``, which compares them with the
+        current ones. None if a login has since used a newer version. The next call then treats
+        every connection as affected."""
         self._identified: dict[Connection, tuple[str, ...]] = {}
-        """The connections that have identities, each with the account records that it depends
-        on."""
+        """The connections that have identities. Each maps to the user names, credentials and
+        certificate subjects whose account records decide its permissions."""
         self._anonymous: dict[Connection, int] = {}
         """Login deadlines, earliest first. Empty unless a login is required."""
         self._expiries: dict[Connection, int] = {}
@@ -96,7 +99,7 @@ class Logins:
             fields = {"address": conn.address, "ensemble": clip(name)}
             log.warning("refused a client that expects another ensemble", extra=fields)
         error = AuthFailedError("this server belongs to another ensemble")
-        refusal = conn.codec.error(xid, 0, error)  # Also makes the audit record.
+        refusal = conn.codec.error(xid, 0, error)  # Encoding also writes an audit record.
         # A ZooKeeper client is only disconnected. If it received AuthFailed, it would not try
         # another server.
         if not conn.is_zookeeper:
@@ -112,9 +115,11 @@ class Logins:
             self.adopt(conn, outcome)
         except CoordError as error:
             if isinstance(error, OverloadedError) and conn.is_zookeeper:
-                # Stop ``lost`` from ending the session, since the client will reconnect.
+                # The client will reconnect. Remove its login deadline, or ``lost`` could end its
+                # session for not having logged in.
                 self._anonymous.pop(conn, None)
-                conn.codec.error(xid, 0, error)  # Not sent, but the audit log records it.
+                # The error is not sent. It is encoded only because that writes an audit record.
+                conn.codec.error(xid, 0, error)
             else:
                 self._replies.refuse(conn, xid, error)
             if conn.is_zookeeper:
@@ -138,9 +143,12 @@ class Logins:
         return secret
 
     def continues_without_sasl(self, conn: Connection, xid: int, error: CoordError) -> bool:
-        """Whether the connection stays open after a failed SASL exchange. If so, this sends
-        ZooKeeper's reply: a success without a token. Only one failure is tolerated, because kazoo
-        answers that reply by trying again, and would use up the user's rate limit."""
+        """Return whether the connection stays open after a failed SASL exchange.
+
+        If it does, reply as ZooKeeper does, with a success that has no token. Only one failure per
+        connection is tolerated, because kazoo retries after that reply and would use up the user's
+        rate limit.
+        """
         is_allowed = self._settings.allow_sasl_failed_clients and not self.is_required
         if not is_allowed or conn in self._failed_sasl or not isinstance(error, AuthFailedError):
             return False
@@ -149,13 +157,13 @@ class Logins:
         return True
 
     def postpone(self, conn: Connection) -> None:
-        """Keep the session of a client whose login could not be checked, since it will
-        reconnect."""
+        """Stop ``lost`` from ending the session of a client whose credential the server was too
+        busy to check. The client will reconnect and try again."""
         self._anonymous.pop(conn, None)
 
     def adopt(self, conn: Connection, proven: Proven) -> None:
-        """Add identities to a connection. A user's login replaces the previous user's. Raises
-        AuthFailedError."""
+        """Add identities to a connection. If they name a user, that user replaces any who logged in
+        earlier on this connection. Raises AuthFailedError."""
         if not proven:
             return
         known = conn.identities or ()
@@ -179,8 +187,9 @@ class Logins:
     def _authorize(self, conn: Connection) -> None:
         proven, accounts = conn.identities or (), self.verifier.accounts()
         needs_login = self.is_required and is_anonymous(proven)
-        # ``Accounts.who`` still returns the grants of a user who may no longer use Kerberos. They
-        # are withheld here, because a queued request can run before the connection is closed.
+        # If the user logged in with Kerberos and is no longer allowed to, ``Accounts.who`` still
+        # returns their grants. Withhold the grants, because a queued request can run before the
+        # connection is closed.
         is_shut_out = method_of(proven) == kerberos.SCHEME and not accounts.is_current(proven, 0)
         who = (authorization.NO_GRANTS,) if needs_login or is_shut_out else accounts.who(proven)
         conn.set_grants(who, is_confined=authorization.is_confined(who), needs_login=needs_login)
@@ -189,8 +198,11 @@ class Logins:
 
     def take_affected(self) -> dict[Connection, authorization.Who]:
         """Return the connections whose accounts have changed since the last call, with their old
-        grants. Their next access check uses the new accounts. The caller must pass them to
-        ``revoked`` before it sends events."""
+        grants.
+
+        The next access check on each connection uses the new accounts. Before it sends any watch
+        events, the caller must pass the result to ``revoked`` to learn which connections to close.
+        """
         accounts = self.verifier.accounts()
         if accounts is self._accounts:
             return {}
@@ -228,11 +240,11 @@ class Logins:
             self._replies.end_many(overdue, "idle", authorization.LOGIN_REQUIRED)
 
     def lost(self, conn: Connection) -> None:
-        """Forget a closed connection.
+        """Forget a closed connection, and possibly end its session.
 
-        If a login is required and a ZooKeeper client has not logged in, its session is ended,
-        provided that this connection opened it or missed the login deadline. Otherwise a revoked
-        client could keep its locks by reconnecting.
+        If a login is required and a ZooKeeper client has not logged in, its session is ended in two
+        cases: this connection opened the session, or it missed the login deadline. Without this, a
+        client whose credential was revoked could keep its locks by reconnecting again and again.
         """
         self._identified.pop(conn, None)
         self._failed_sasl.discard(conn)

@@ -112,8 +112,9 @@ class Sampler:
             self._take(conn, items[at][1])
             self._taken += 1
             if self._taken % SAMPLES_PER_ADJUSTMENT == 0:
-                self._stride *= 2  # In a burst, lower the rate before ``adjust`` runs.
-            # Random gaps: a fixed one would keep hitting the same step of a client's loop.
+                self._stride *= 2  # In a burst, sample less without waiting for ``adjust``.
+            # The gap between samples is random. If a client repeats a sequence of requests, a fixed
+            # gap could pick the same request every time.
             self._weight = self._stride
             at += 1 + self._jitter(2 * self._stride - 1)
         self._skip = at - count

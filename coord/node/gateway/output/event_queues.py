@@ -1,11 +1,14 @@
-"""Queues the watch events that cannot be sent at once, ahead of the replies that reflect them.
+"""Queues watch events that cannot be sent at once, and keeps replies from overtaking them.
 
-A connection with such events has a queue, which also holds its later replies in revision order.
-One job sends from the queues in turn, and other connections are served as usual. While an applied
-batch is being matched against the watches, replies to its possible recipients wait here too.
+A client must receive an event before any reply that shows its change. A connection with unsent
+events therefore has a queue, which also holds its later replies in revision order. One job sends
+from the queues in turn, and connections without a queue are served as usual.
+
+Log entries are applied in *batches*. *Matching* a batch means finding the watches that its changes
+trigger. Until that is done, replies to the connections that might get events are queued too.
 Heartbeat replies never wait.
 
-A *share* is one connection's part of the events of one applied batch.
+A *share* is one connection's part of the events of one batch.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ class _Queue:
     def __init__(self, revision: int) -> None:
         self.shares: list[tuple[Publication, Heard]] = []
         self.size = 0
-        """The bytes of memory that ``shares`` refers to."""
+        """The estimated memory of the events in ``shares``, in bytes."""
         self.frames: Iterator[tuple[int, Frame]] | None = None
         """The remaining frames of the first share, after ``event``."""
         self.event: tuple[int, Frame] = (0, b"")
@@ -104,9 +107,11 @@ class EventQueues:
         events: GatewayEvents,
     ) -> None:
         self.is_active = False
-        """Whether any connection's output may have to pass through ``divert``."""
+        """Whether a queue exists or a batch is being matched. If not, replies need not pass through
+        ``divert``."""
         self.holds_apply = False
-        """Whether apply must wait, because a batch is being matched or the queues are full."""
+        """Whether applying log entries must wait, because a batch is being matched or the queues
+        are full."""
         self._tree = tree
         self._traffic = traffic
         self._loop = loop
@@ -136,7 +141,7 @@ class EventQueues:
         self._update()
 
     def end_matching(self) -> None:
-        """Start sending, because all events of a batch have been added."""
+        """Start sending from the queues. Called once all events of the batch have been added."""
         self._matching = None
         self._update()
 
@@ -147,18 +152,17 @@ class EventQueues:
 
     def is_far_behind(self, conn: Connection) -> bool:
         """Whether a connection's watch streams should stop receiving live events and catch up from
-        history. They cannot while a reply is queued, which would overtake the events from
-        history."""
+        history. False while a reply is queued, because that reply would overtake the events read
+        from history."""
         queue = self._queues.get(conn)
         return queue is not None and queue.size > BEHIND_BYTES and not queue.replies
 
     def is_owed(self, conn: Connection, first: int) -> bool:
-        """Whether a closed connection must still get the events of the batch that starts at
-        ``first``.
+        """Whether a closed connection is still owed the events of the batch at revision ``first``.
 
-        It must if the batch was applied before the close, because its last replies may reflect the
-        batch. It must not get later batches: a job removes its watches gradually, so it would
-        receive only some of their events.
+        A batch that was applied before the close is owed, because the connection's last replies may
+        show its changes. Later batches must not be sent. The connection's watches are being removed
+        gradually, so the client would receive only some of the events.
         """
         queue = self._queues.get(conn)
         return queue is not None and first <= queue.closed_at
@@ -219,15 +223,18 @@ class EventQueues:
         if queue.is_closing or conn.phase is not Phase.CLOSED:
             conn.link.close()
         queue.is_closing = False
-        conn.mark_closed()  # No later reply may be sent after the discarded events.
+        # Send no more replies, since they could show changes whose events were just discarded.
+        conn.mark_closed()
         self._loop.call_soon(partial(self._events.on_closed, conn))
 
     # --- connections ----------------------------------------------------------------------------
 
     def revision_of(self, conn: Connection) -> int | None:
-        """Return the revision up to which the client has been sent all its events, or None if its
-        output does not have to wait for events. A reply that bypasses the queue must not report a
-        later revision."""
+        """Return the revision up to which the client has been sent all its events.
+
+        A reply that bypasses the queue must not report a later revision. The result is None if the
+        connection has no events that its replies must wait for.
+        """
         queue = self._queues.get(conn)
         if queue is not None and not queue.is_empty:
             return queue.revision
@@ -236,11 +243,12 @@ class EventQueues:
         return self._matching[0] - 1
 
     def divert(self, conn: Connection, newest: int | None) -> bool:
-        """Move the connection's outbox into its queue, behind its events, and send from the queue
+        """Queue the replies in the connection's outbox behind its events, and send from the queue
         until the scheduler's time slice ends.
 
-        Returns False if the connection has no events that its output must wait for. ``newest`` is
-        the newest revision that the replies in the outbox can reflect, or None for the current one.
+        Returns False, and does nothing, if the replies need not wait for any events. ``newest`` is
+        the newest revision whose changes the replies can show, or None for the tree's current
+        revision.
         """
         queue = self._queues.get(conn)
         revision = None if conn.phase is Phase.CLOSED else self.revision_of(conn)
@@ -264,7 +272,7 @@ class EventQueues:
         return True
 
     def close(self, conn: Connection) -> None:
-        """Close the link once its queue is sent."""
+        """Close the connection's socket once everything in its queue has been sent."""
         queue = self._queues.get(conn)
         if queue is None or queue.is_empty:
             conn.link.close()

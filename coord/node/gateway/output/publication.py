@@ -1,4 +1,7 @@
-"""Turns the matched events of one batch into a connection's frames, checking ACLs on the way."""
+"""Encodes the watch events of a batch of applied log entries as frames for each connection.
+
+Events that the connection's client may not read are left out.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +28,17 @@ if TYPE_CHECKING:
 
 CHECKED_AT_ONCE: Final = 64
 CHANGE_BYTES: Final = 600
-"""The memory of a change and its events, apart from its path, values and ACL."""
+"""The estimated memory of a change and its events, excluding its path, values and ACL."""
 _CHILDREN: Final = int(ChangeKind.CHILDREN)
 _PAUSE: Final = (0, b"")
 
 
 class Publication:
-    """The events of one batch. Later batches may be applied before all of them are sent."""
+    """The watch events of one batch, shared by all connections that receive any of them.
+
+    Later batches may be applied before all these events are sent, so the tree may have changed by
+    then.
+    """
 
     def __init__(
         self,
@@ -54,7 +61,8 @@ class Publication:
         self._values = _OldValues(batch.unread, reader)
         self._encodings = Encodings(self._values.added, push_in_pieces)
         self._one_shots: tuple[dict[int, bytes], dict[int, bytes]] = ({}, {})
-        """Encoded one-shot events by position, for the native and the ZooKeeper protocol."""
+        """The frames that ``one_shot`` has encoded, by position in ``events``. The first dict is
+        for the native protocol and the second for ZooKeeper's."""
 
     def weigh(self, start: int, end: int) -> None:
         """Add the memory of ``events[start:end]`` to ``size``, and set ``has_long_acl`` if one of
@@ -66,7 +74,8 @@ class Publication:
             self.has_long_acl |= len(it.acl) > UNPACED_BYTES_MAX
 
     def note_parent(self, reader: TreeReader, path: str, deletion: Change | None) -> int:
-        """Record the ACL that controls access to a path's CHILDREN events, and return its size."""
+        """Save the ACL that decides who may receive the CHILDREN events of ``path``, and return its
+        size in bytes. If the znode no longer exists, the ACL is taken from its ``deletion``."""
         packed = reader.packed_acl(path)
         if packed is None and deletion is not None:
             packed = deletion.acl
@@ -89,9 +98,11 @@ class Publication:
                     self._values.keep(self.events[position])
 
     def frames(self, conn: Connection, heard: Heard) -> Iterator[tuple[int, Frame]]:
-        """Yield (revision, frame) in order, and an empty frame wherever the caller may pause.
+        """Yield (revision, frame) for the events in ``heard``, in revision order.
 
-        Raises CompactedError if history has dropped a value.
+        An empty frame only gives the caller a chance to yield to the event loop. Raises
+        CompactedError if an event needs a znode's previous value that is no longer in the retained
+        history.
         """
         for count, (stream, positions) in enumerate(in_order(heard, self.events), 1):
             if not count % CHECKED_AT_ONCE:

@@ -1,13 +1,14 @@
-"""Limits the writes that one server has proposed and not yet applied.
+"""Limits the writes *in flight*: those that one server has proposed and not yet applied.
 
-The log is first in, first out, so every write waits for all that were accepted before it. The write
-window keeps that wait short. A write occupies it with its bytes and a fixed size per operation.
-While it is full, connections wait in one queue. The first few small writes of each connection are
-exempt, as are handshakes and closes, whose number the connection limit bounds.
+The log is first in, first out, so every write waits for all that were accepted before it. The
+*write window*, a budget of WINDOW_BYTES, keeps that wait short. A write's *cost* is its size plus
+OPERATION_BYTES per operation. While the window is full, connections wait in one queue. Small writes
+are exempt from the window if their connection has few writes in flight. Handshakes and session
+closes are exempt too, because the connection limit already bounds their number.
 
-The hard limits are far above the window. When the writes in flight reach them, a native client gets
-an error and retries. ZooKeeper's protocol has no such error, so those connections wait in the same
-queue.
+There are also *hard limits* on the number and bytes of writes in flight, far above the window. When
+one is reached, a native client gets an error and retries. ZooKeeper's protocol has no such error,
+so ZooKeeper connections wait in the window's queue instead.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ the window. It is large enough for the transactions of the lock recipe."""
 EXEMPT_IN_FLIGHT_MAX: Final = 8
 LOST_BYTES_MAX: Final = 16 * KIB
 LOST_IN_FLIGHT_MAX: Final = 16
-"""These two replace SMALL_BYTES_MAX and EXEMPT_IN_FLIGHT_MAX for a closed connection, which cannot
-wait for the window. They are larger, so that a session close queued behind the connection's writes
-is still proposed and releases its locks."""
+"""For a closed connection, which cannot wait for the window, LOST_BYTES_MAX and LOST_IN_FLIGHT_MAX
+replace SMALL_BYTES_MAX and EXEMPT_IN_FLIGHT_MAX. They are larger, so that a session close that the
+client sent after its last writes is still proposed and releases the session's locks."""
 READ_IN_QUEUE_MAX: Final = 16
 """The server keeps reading a connection's socket only if fewer than this many connections were
 ahead of it in the queue. Reading from all queued connections would take unbounded memory."""
@@ -117,9 +118,9 @@ class Window:
             is_small = cost <= LOST_BYTES_MAX and len(in_flight) < LOST_IN_FLIGHT_MAX
         else:
             is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
-        # If the connection's previous write is split into several log entries, an exempt write
-        # could overtake those entries. This write is therefore not exempt, and it waits because the
-        # large write fills the window.
+        # A write is never exempt if the connection's previous write is split into several log
+        # entries, because it could overtake some of them. The split write is large enough to fill
+        # the window, so this write then has to wait.
         follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
         if is_small and not is_its_turn and not follows_parts:
             return 0
