@@ -44,11 +44,12 @@ class Reads:
 
     def __init__(self, jitter: Callable[[int], int]) -> None:
         self.local: list[int] = []
-        """Not in a round yet (leader), or not forwarded yet (follower)."""
+        """The ids of this server's own reads that have not yet been put in a round (on the leader)
+        or forwarded to the leader (on a follower)."""
         self.remote: list[tuple[NodeId, int]] = []
         """Leader: the ``ReadRequest``s that are not in a round yet, as (follower, context)."""
         self.rounds: deque[Round] = deque()
-        """Leader: rounds not confirmed, oldest first."""
+        """Leader: the rounds that a majority has not yet answered, oldest first."""
         self.round = 0
         """The number of the newest heartbeat round. It restarts with the process, which is safe
         because answers carry their term and a server never leads the same term twice."""

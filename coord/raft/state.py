@@ -78,7 +78,8 @@ class AppendBatch:
 
 @dataclass(slots=True)
 class MembershipChange:
-    """A change that is appended once a majority of the new voters has answered a heartbeat."""
+    """A requested membership change. The leader appends it to the log only after a majority of the
+    new configuration's voters has answered a heartbeat."""
 
     membership: Membership
     round: int
@@ -161,7 +162,8 @@ class Raft:
         """The tick at which this server last heard from the leader or, if later, entered the
         term."""
         self.ignore_timeout_now_until = 0
-        """Before this tick, a TimeoutNow may belong to an abandoned transfer and is ignored."""
+        """A TimeoutNow that arrives before this tick is ignored. The leader was recently silent, so
+        the message may be a delayed one from a leadership transfer that has been abandoned."""
 
         self._init_leader_state()
         self._start_output()
@@ -169,8 +171,8 @@ class Raft:
         self.chunk: SnapshotChunk | None = None
         """A received snapshot chunk for the next Ready. Invariant: None except on a follower."""
         self.installing: SnapshotMeta | None = None
-        """The snapshot whose last chunk the driver has received. Until the driver reports the
-        outcome, this server does not accept entries, commit or campaign."""
+        """The snapshot that the driver is installing, having received its last chunk. Until the
+        driver reports the outcome, this server does not accept entries, commit or campaign."""
         self.refused_snapshot: SnapshotMeta | None = None
         """A snapshot that a follower could not use, to be reported in the next Ready."""
         self.reset_timer()
@@ -184,11 +186,12 @@ class Raft:
         """Leader only: the target of a leadership transfer, during which proposals are refused."""
         self.transfer_elapsed = 0
         self.change: MembershipChange | None = None
-        """Leader only: the membership change that waits for answers from its voters."""
+        """Leader only: the requested membership change, until it is appended or refused."""
         self.stuck_elapsed = 0
         self.stuck_mark = Index(0)
-        """Leader only: the last index that was both committed and durable here when the leader last
-        made progress. ``stuck_elapsed`` counts the ticks for which entries have waited since."""
+        """Leader only: the highest index seen to be both committed and on the leader's own disk.
+        ``stuck_elapsed`` counts the ticks in which later entries existed but this index did not
+        advance. The leader steps down when that count reaches ``stuck_commit_ticks``."""
         self.uncommitted: deque[tuple[Index, int]] = deque()
         """Leader only: (last index, bytes) of its proposals beyond the commit index."""
         self.uncommitted_bytes = 0
@@ -196,11 +199,12 @@ class Raft:
         self.must_replicate = False
         """Leader only: there may be something to send at the next Ready."""
         self.awaiting: set[NodeId] = set()
-        """The followers whose clients wait for a commit. The driver maintains this set."""
+        """The followers whose clients wait for a commit. The leader tells these followers about
+        commits without waiting for their acknowledgements. The driver maintains this set."""
         self.reported_durable = Index(0)
-        """Leader only: the highest index that the leader has reported to a follower as durable.
-        That follower may commit up to here before the leader does, so the read index must cover it.
-        """
+        """Leader only: the highest index that the leader has told a follower is on the leader's
+        disk. A follower that forms a majority with the leader may commit up to this index before
+        the leader does, so the read index of a linearizable read must be at least this high."""
 
     def _start_output(self) -> None:
         self.messages: list[Message] = []
@@ -359,8 +363,9 @@ class Raft:
     def _sync_progress(self, following: Index) -> None:
         """Leader only: keep one Progress for each other member of the configuration in force.
 
-        New members are probed from ``following``, an entry that they cannot have yet. A member with
-        a new incarnation counts as new, because it has lost the entries that it acknowledged.
+        ``following`` is the initial next index of new members, and names an entry that they cannot
+        have yet. A member with a new incarnation counts as new, because it has lost the entries
+        that it acknowledged.
         """
         known = self.progress
         self.progress = {}

@@ -32,7 +32,8 @@ def password_key(password: bytes, salt: bytes) -> bytes:
 
 
 class User(NamedTuple):
-    """A user. ``password_version`` is ``Accounts.version`` just before the password was set."""
+    """A user. ``password_version`` is the value that ``Accounts.version`` had just before the
+    password was set. A login with a password loses its roles when this number changes."""
 
     roles: tuple[str, ...]
     salt: bytes
@@ -91,8 +92,8 @@ class Accounts:
     def login(self, scheme: str, credential: str) -> Identities | None:
         """Return the identities that a credential proves, or None if it must be refused.
 
-        An unknown user name proves only a digest identity, which does not affect roles and is left
-        out.
+        For an unknown user name, the result is empty. A server gives such a client a ZooKeeper
+        ``digest`` identity, which this model ignores because it has no effect on roles.
         """
         if scheme == "token":
             key = credential.split("_")[1]

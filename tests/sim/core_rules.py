@@ -1,8 +1,8 @@
 """Rules about consecutive states of one Raft node, in addition to ``engine.raft_invariants``.
 
-They detect a bug before it violates a safety property. Examples are a forgotten vote before the
-node votes again, a term increase that has not yet deposed a leader, and a commit index that no
-message justified but that happens to be correct.
+They detect a bug even in a run where it does no harm. For example, they report a node that forgets
+its vote even if it never votes again, a needless term increase even if it deposes no leader, and a
+commit index that no message justified even if it happens to be correct.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ _CAMPAIGNS: Final = (Role.PRE_CANDIDATE, Role.CANDIDATE)
 
 
 class _Seen:
-    """The state of a running node at its last check, and what its recent messages allow."""
+    """The state of a running node at its last check, and what the messages that it has received
+    since allow or forbid it to do."""
 
     def __init__(self, raft: Raft) -> None:
         self.grants: set[tuple[Key, Term]] = set()
@@ -46,8 +47,8 @@ class _Seen:
         self.heard = (Term(0), 0)
         """The term and the arrival tick of the latest message from a leader."""
         self.refuses: tuple[NodeId, int] | None = None
-        """A candidate whose request the node must refuse, and the number of responses granting it a
-        vote that were queued before that request arrived."""
+        """Set while the node handles a vote or pre-vote request that it must refuse. Holds the
+        candidate and the earlier result of ``_grants_to`` for it, which must not change."""
         self.note(raft)
 
     def is_like(self, raft: Raft) -> bool:
@@ -67,7 +68,7 @@ class _Seen:
 
 
 class CoreRules:
-    """Checks these rules on every node. The methods raise InvariantViolation."""
+    """Checks every state change of every Raft node. The methods raise InvariantViolation."""
 
     def __init__(self) -> None:
         self._seen: dict[Key, _Seen] = {}
@@ -148,7 +149,9 @@ class CoreRules:
 
     def _check_newcomers(self, key: Key, raft: Raft, seen: _Seen) -> None:
         if not raft.is_leader or seen.role is not Role.LEADER:
-            return  # A follower may receive several changes at once.
+            # Only a leader is checked. A follower may receive the entry that adds a learner and the
+            # entry that promotes it in one message.
+            return
         before = _keys((*seen.membership.members, *seen.membership.outgoing))
         strangers = _keys(raft.electorate.membership.voters) - before
         detail = f"{key} lets {sorted(strangers)} vote, who were no members before"

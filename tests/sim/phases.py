@@ -1,4 +1,5 @@
-"""Conditions that a fault can wait for, chosen as the moments at which faults do the most harm."""
+"""Cluster states, such as an election, in which a fault is most likely to expose a bug. A planned
+fault can be delayed until the cluster is in one of them."""
 
 from __future__ import annotations
 

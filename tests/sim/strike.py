@@ -20,8 +20,9 @@ Cut = list[tuple[str, str]]
 
 
 class Strike:
-    """The context passed to a function that injects a fault. Each fault has its own random
-    ``stream``, so removing one fault from a plan does not change the choices of the others."""
+    """The context passed to a function that injects a fault. Each fault has its own random number
+    generator, ``stream``, so removing one fault from a plan does not change the random choices of
+    the others."""
 
     def __init__(self, cluster: Cluster, fault: Fault) -> None:
         self.cluster = cluster
@@ -50,7 +51,8 @@ class Strike:
         return sorted(self.cluster.members)
 
     def whom(self) -> Member:
-        """Choose a target with the fault's role, or any server if none has that role."""
+        """Choose the targeted server. ``fault.who`` names a server or a role, such as ``leader``.
+        If no server matches, any server is chosen."""
         members = self.cluster.members
         who = self.fault.who
         if who.startswith("n") and who[1:].isdigit():
@@ -75,7 +77,8 @@ def _has_role(member: Member, who: str) -> bool:
 
 
 def both_ways(some: list[int], others: list[int]) -> Cut:
-    """Return the links between two groups. Even items lead from ``some``, odd items back."""
+    """Return the links between two groups in both directions. Those at even positions lead from
+    ``some`` to ``others``, and each is followed by its reverse."""
     pairs = []
     for one in some:
         for two in others:

@@ -89,7 +89,7 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
 def test_a_broken_promise_is_noticed(
     alter: Callable[[Cluster], None], faults: tuple[str, ...], names: tuple[str, ...]
 ) -> None:
-    """Each sabotage makes at least one seed violate a rule that is meant to detect it."""
+    """For each broken assumption, at least one seed violates a rule that is meant to detect it."""
     found: list[str] = []
     for seed in SEEDS:
         found += run_plan(_plan(seed, *faults), alter=alter).problems

@@ -276,8 +276,8 @@ def _compacted_after_4(told: Subscription, made: Handmade) -> None:
 
 
 def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None:
-    """The checker accepts a read that shows a change before its event only if resuming the watch
-    was refused because the revision was compacted."""
+    """A read may show a change whose event the client never received, but only if the watch could
+    not be resumed because its revision was compacted."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -288,7 +288,8 @@ def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None
 
 
 def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
-    """Compaction excuses a missing event only if the stream continues with a listing."""
+    """After a watch fails to resume because its revision was compacted, the client must get a new
+    listing next. If it gets an event instead, the checker reports the read that came before it."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)

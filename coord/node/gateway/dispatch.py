@@ -6,8 +6,8 @@ writes are not proposed until the read is served. Otherwise they could be applie
 as the earlier ones, and the read would see them too. A linearizable read also waits for its read
 round, a ReadIndex exchange with the leader.
 
-Requests are served on arrival, without a task, future or callback, until they have used up their
-time slice of the event loop iteration. A background job serves the rest.
+Requests are served as they arrive, without a task, future or callback, for a limited time in each
+event loop iteration (the *time slice*). A background job serves the requests that remain.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 
 READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
 SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
-"""Admin requests whose replies reflect the tree. They must wait while a watch stream of the
-connection replays missed events."""
+"""Admin requests whose replies reveal the state of the tree. They must wait while a watch of the
+connection replays missed events, or the client could see a change before its event."""
 REQUESTS_AT_ONCE: Final = 16
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
@@ -176,9 +176,9 @@ class Dispatcher:
     def _may_overtake(self, conn: Connection, request: rq.Admin) -> bool:
         """Whether an admin request may be served ahead of the session's queued reads and writes.
 
-        It may if the time slice has not ended. It never overtakes a login, which decides its
-        permissions. Clients probe a silent server with MEMBERS and disconnect if there is no reply,
-        so MEMBERS is served even after the time slice or while a job serves the connection.
+        No request overtakes a login, because the login decides the request's permissions. Most
+        requests also wait if the time slice has ended or a job is serving the connection. MEMBERS
+        does not, because clients probe a silent server with it and disconnect if there is no reply.
         """
         if conn.is_logging_in or conn.pause_reasons & _OUTPUT_WAITS:
             return False
@@ -215,7 +215,7 @@ class Dispatcher:
             self._read_again(conn)
 
     def admit(self) -> None:
-        """Propose queued writes until ``Window``, the limit on writes in flight, is full."""
+        """Propose the writes that wait for room in the write window, until it is full again."""
         while (conn := self._window.next_in_queue()) is not None:
             if conn.is_served:
                 xid, command, _, _, _ = conn.take_first()
@@ -261,7 +261,8 @@ class Dispatcher:
                 if not self._is_due(conn) or (count and not self._scheduler.has_time()):
                     break
                 burst = self._serve_first(conn, burst)
-            self._replies.flush()  # A full socket must pause the connection before the next burst.
+            # If this fills the socket, the connection is paused before more replies are produced.
+            self._replies.flush()
             if not self._is_due(conn):
                 self._read_again(conn)
                 return

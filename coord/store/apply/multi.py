@@ -48,8 +48,8 @@ _FUNCTIONS: Final[dict[int, Callable[..., tuple[Any, ...]]]] = {
 }
 _ACL_AT: Final = {requests.CREATE: 3, requests.SET_ACL: 2}
 _COPIED_FROM: Final = 16
-"""A transaction of at least this many operations may prepare for a rollback by copying the batch's
-uncommitted changes, which can be cheaper than keeping an undo log."""
+"""From this many operations on, a transaction may be rolled back from a copy of the apply batch's
+earlier changes. Taking that copy can be cheaper than keeping an undo log."""
 SHORT_BYTES: Final = LEVEL_1.txn_bytes
 """A transaction of at most this size skips the check of its total bytes of paths and data, because
 it cannot exceed any feature level's limit."""
@@ -134,8 +134,8 @@ def apply_multi(  # noqa: C901, PLR0912 (hot path: no helper calls)
 
 
 def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, Layer]]:
-    """Prepare for a rollback. Returns copies of the batch's changes, or an empty list if the
-    changes will be recorded in ``undo`` instead."""
+    """Prepare for a rollback. Returns copies of the changes that the apply batch has made so far,
+    or an empty list if the transaction's changes will be recorded in ``undo`` instead."""
     tree.counted = []
     copies = _copies(tree, operations) if operations >= _COPIED_FROM else []
     if not copies:
@@ -144,8 +144,9 @@ def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, L
 
 
 def _end(tree: Tree) -> list[tuple[int, int]]:
-    """Write the pending parent update and stop the undo log. Returns the transaction's updates to
-    the sessions' counts of ephemeral znodes, as (session, change)."""
+    """Write the parent's pending child counters (``Tree.write_parent``) and stop the undo log.
+    Returns the transaction's updates to the sessions' counts of ephemeral znodes, as (session,
+    change)."""
     tree.write_parent()
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
@@ -181,19 +182,22 @@ def _takes_steps(operation: list[Any]) -> bool:
 def _prepare(
     ctx: ApplyContext, operation: list[Any], unloaded: bytes
 ) -> Generator[None, None, None]:
-    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is the long
-    stored ACL for which the previous attempt raised UnloadedAclError, or b""."""
+    """Do the slow parts of an operation in steps, before it is applied. If an attempt at the
+    operation stopped at a stored ACL that is too long to decode at once (UnloadedAclError),
+    ``unloaded`` is that ACL. Otherwise it is empty."""
     kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
-        # Creating a quota's stats znode counts the subtree. Write the pending parent update first,
-        # because the count does not descend into a znode whose child count is 0.
+        # Creating a quota's stats znode counts the znodes of the subtree. The count does not
+        # descend into a znode whose stored child count is 0, so first store the child count that
+        # the preceding creates have left pending.
         tree.write_parent()
         yield from measure_ahead(tree, operation[1])
         yield
     acl = operation[_ACL_AT[kind]] if kind in _ACL_AT else None
     if type(acl) is list and len(acl) > ENTRIES_AT_ONCE:
         tree.packed_acl = yield from pack_in_steps(iter(acl), len(acl), tree.bounds)
-    # This comes last, because a read during a later pause could evict the ACL from the cache.
+    # Load the stored ACL last. If this function yielded afterwards, a read could evict the ACL from
+    # the cache before the operation uses it.
     yield from load_in_steps(unloaded)
 
 

@@ -17,18 +17,19 @@ FILE_NAME: Final = "former-cluster.json"
 
 @dataclass(frozen=True, slots=True)
 class FormerCluster:
-    """What a restored server must know about the source of its data."""
+    """What a restored server must know about the former cluster, from which its data came."""
 
     cluster: str
-    """The source's cluster id, in hexadecimal."""
+    """The former cluster's id in hexadecimal, or empty if the data was imported."""
     peers: dict[NodeId, str]
-    """Peer addresses of the servers that have not joined the new cluster yet."""
+    """Peer addresses of the former cluster's servers that have not joined the new cluster yet."""
     voters: tuple[NodeId, ...]
     session_wait_ms: int
-    """How long clients may keep using their locks after the former cluster has stopped."""
+    """How long the restored server waits after the former cluster has stopped. During this time,
+    clients of the former cluster may still be using their locks."""
     replaced: bool = False
-    """Whether the restored server has finished waiting for the former cluster to stop, or has found
-    it running at other addresses. Later starts skip the wait."""
+    """Whether the wait before the first start is over, so that later starts skip it. The wait also
+    ends if the former cluster still runs at addresses that the new cluster does not use."""
 
 
 def read(directory: Path) -> FormerCluster | None:

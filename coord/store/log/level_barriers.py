@@ -1,7 +1,8 @@
-"""Finds raises of the feature level that an older release would replay without stopping.
+"""Finds log entries that raise the feature level but are not preceded by a barrier.
 
-A barrier is an entry just before the raise, of a kind at which older releases stop
-(``commands.level_barrier``).
+After a downgrade, an old release may accept a level that it does not support and misread the
+entries that follow. A *barrier* (``commands.level_barrier``) prevents this. It is an entry of a
+kind that the old release does not know, so the release stops there.
 """
 
 from __future__ import annotations

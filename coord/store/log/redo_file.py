@@ -1,7 +1,8 @@
-"""The redo file: two zero-filled halves that commits fill alternately.
+"""The redo file, which makes a write to the Raft log (a *commit*) durable with a single sync.
 
-All blocks are written in advance, so a commit needs one sync and no file system metadata update. A
-half is reused after it has been checkpointed.
+The file is filled with zeros when it is created, so a commit needs no update of file system
+metadata. Commits are appended to one half of the file until it is full, and then to the other. A
+half is reused only after a checkpoint has copied its commits into the log's LMDB file.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """Reads the journal: the history of one path, or all changes after a revision.
 
-A row describes one log entry. A row with many changes is *spilled*: its changes are stored in
-separate records (see ``journal_rows``).
+A *row* describes one log entry, and a *block* is a record with the rows of consecutive entries. A
+row with many changes is *spilled*: its changes are stored in separate records (see
+``journal_rows``).
 
 A ``JournalReader`` is valid only until the next batch is applied. Functions that *pause* (yield to
 the event loop) therefore take ``new_journal``, call it again after a pause, and check that the
 revisions they need have not been trimmed from history. A *step* is the work between two pauses.
-Work is measured in bytes read, plus the weights below.
+Work is measured in bytes read. Decoding counts as further bytes, given by the *_WEIGHT constants.
 """
 
 from __future__ import annotations
@@ -47,17 +48,19 @@ from coord.store.tables.znode_record import (
 
 _ACL: Final = int(ChangeKind.ACL)
 DECODED_BYTES: Final = 64 * 1_024
-"""The bytes of changes that are decoded at once. Ending one session can make 50,000 changes."""
+"""The bytes of changes that are decoded at once. A limit is needed because one entry can have very
+many changes, such as 50,000 when a session ends."""
 SKIPPED_MAX: Final = 500
 """The most changes of a path that a search may skip to find the start of a history page."""
 CHANGE_WEIGHT: Final = 4_096
-"""The work of decoding or describing one change."""
+"""The work, in bytes, that is counted for decoding one change or building its history item."""
 IDENTITY_WEIGHT: Final = 128
-"""The additional work of describing a change, for each identity of its writer."""
+"""The additional work of building a history item, for each identity of the client that wrote the
+change."""
 ROW_WEIGHT: Final = 512
-"""The work of decoding one row. Skipping a row costs a quarter of this."""
+"""The work, in bytes, that is counted for decoding one row. Skipping a row counts a quarter."""
 SEARCHED_BYTES: Final = 1_024 * 1_024
-"""The work after which a search pauses."""
+"""The work, in bytes, after which a search of the journal pauses."""
 SUMMARY_WORK_MAX: Final = 4 * SEARCHED_BYTES
 """If ``summaries_after`` is given an ``entry_max``, it raises LimitError instead of doing more work
 than this."""
@@ -90,7 +93,8 @@ class JournalReader:
         self.spilled_bytes = 0
         """The bytes read so far from the records of spilled rows."""
         self.work = 0
-        """The bytes of all journal records read so far, plus the weight of their rows."""
+        """The bytes of all journal records read so far, plus ROW_WEIGHT for each decoded row and a
+        quarter of it for each skipped row."""
         self._block = -1
         self._rows: dict[int, memoryview] = {}
         """The undecoded rows of ``_block``, by revision. Lookups often hit the same block."""
@@ -192,8 +196,9 @@ def _packed_rows(body: bytes) -> Iterator[tuple[int, memoryview]]:
 
 
 def changes_on_demand(new_journal: Callable[[], JournalReader], row: Row) -> Iterator[ChangeRow]:
-    """Yield a row's changes, reading each record only when it is reached. Entries may be applied
-    meanwhile. Raises CompactedError if they trim a record that is still needed."""
+    """Yield a row's changes, reading each record only when it is reached. Log entries may be
+    applied between two items. Raises CompactedError if a record is trimmed from history before it
+    is read."""
     yield from unpack_changes(row.tail)
     for number in range(row.spilled):
         journal = new_journal()
@@ -285,8 +290,8 @@ def summaries_after(
 ) -> Iterator[ChangeSummary]:
     """As ``changes_after``, but without values, and a ``limit`` of 0 yields nothing.
 
-    With ``entry_max``, raises LimitError instead of decoding a spilled row with more changes than
-    that, or of exceeding SUMMARY_WORK_MAX.
+    With a nonzero ``entry_max``, raises LimitError before a spilled row that has more changes than
+    that, and before any row that would take the total work above SUMMARY_WORK_MAX.
     """
     _require_kept(journal, revision)
     given = 0
@@ -301,8 +306,8 @@ def summaries_after(
 
 
 def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
-    # The bytes that decoding the row would add to ``journal.work``. They count although this loop
-    # reads them already, because decoding reads the records again.
+    # ``size`` predicts what decoding the row will add to ``journal.work``. Decoding reads the
+    # records a second time, so they count again although this loop has already read them.
     size = 0
     for packed in journal.records(row):
         size += len(packed)
@@ -316,10 +321,10 @@ def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
 def summary_page(
     new_journal: Callable[[], JournalReader], revision: int
 ) -> tuple[int, Iterator[ChangeSummary]]:
-    """Return (last revision, changes) for the next few rows after ``revision``.
+    """Read a page of rows after ``revision``. Return its last revision and its changes.
 
-    If there are no more rows, the last revision is ``revision`` itself. The changes are read as in
-    ``changes_on_demand``. Raises CompactedError.
+    If there are no more rows, the last revision is ``revision`` itself. The changes are read
+    lazily, as in ``changes_on_demand``. Raises CompactedError.
     """
     journal = new_journal()
     _require_kept(journal, revision)
@@ -414,11 +419,11 @@ def history_of(
 def page_start(
     new_journal: Callable[[], JournalReader], path: str, head: int, before: int
 ) -> Generator[None, None, int]:
-    """Return an equivalent ``before`` that spares ``history_of`` the search for its first item.
+    """Return the oldest revision at or after ``before`` that changed the path, or else ``before``.
 
-    This is the oldest revision at or after ``before`` that changed the path, or else ``before``
-    itself. The search pauses after every SEARCHED_BYTES, and entries may be applied meanwhile.
-    Raises as ``history_of`` does.
+    Given the result as its ``before``, ``history_of`` yields the same changes, but does not have to
+    search for the first one. This function pauses after every SEARCHED_BYTES, and entries may be
+    applied meanwhile. Raises as ``history_of`` does.
     """
     return _page_start(_Walk(new_journal), path, head, before)
 

@@ -74,8 +74,8 @@ _NO_CHANGES: Final = BehindTable("nodes", cast("Table", None))
 
 
 class _Pinned(NamedTuple):
-    """Wraps the ``get`` of a transaction that is not a ``LiveView``, so that lookups can call
-    ``_source.engine_get`` for every kind of transaction."""
+    """Exposes the ``get`` of a transaction that is not a ``LiveView`` as ``engine_get``. Lookups
+    can then call ``_source.engine_get`` without testing which kind of transaction they have."""
 
     engine_get: Any
 
@@ -130,7 +130,7 @@ class TreeReader:
         self._deletes = RecentDeletes()
         self.floor = self._search_work = 0
         self.decoded_rows: dict[int, Any] = {}
-        """The large journal rows that ``BudgetedHistory`` keeps between requests."""
+        """A cache of large journal rows by revision, which ``BudgetedHistory`` fills and uses."""
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:
@@ -152,7 +152,7 @@ class TreeReader:
     def close(self) -> None:
         """Release the transaction. This may be called more than once."""
         self._is_closed = True
-        self.decoded_rows.clear()  # A partly decoded row refers to this reader.
+        self.decoded_rows.clear()  # Partly decoded rows hold references back to this reader.
         self._txn.close()
 
     # -- znodes -----------------------------------------------------------------------------------
@@ -263,10 +263,10 @@ class TreeReader:
         Returns up to ``limit`` items of (path, record) that follow the path ``after``, and whether
         there are more.
 
-        The descendants of a znode for which ``enter`` is false are skipped. A page ends early if
-        its records are unusually large or its ACLs are long. With long ACLs, the page ends before
-        ``enter`` is called for its last znode, so that the caller can ``load_acl`` for that znode
-        first. The next page may be empty.
+        If ``enter(path)`` returns False, the descendants of that znode are skipped. A page ends
+        early if its records are unusually large or its ACLs are long. In the second case, ``enter``
+        has not yet been called for the page's last znode, so the caller can first decode that
+        znode's ACL with ``load_acl``. The next page may then be empty.
         """
         found: list[tuple[str, bytes]] = []
         room, acl_room = MIB + limit * _USUAL_RECORD_BYTES, acls.STEP_BYTES
@@ -278,8 +278,8 @@ class TreeReader:
             room -= len(record)
             if _shape_of(record, FLAGS_AT)[1] > UNPACED_BYTES_MAX:
                 before, packed = packed, packed_acl_of(record)
-                # A short ACL that equals the previous one is decoded only once, so it costs
-                # nothing.
+                # An ACL of up to 1 KiB that repeats the previous one is not decoded again, so it
+                # does not count against ``acl_room``.
                 if len(packed) > KIB or packed != before:
                     acl_room -= len(packed)
                 if acl_room < 0:
@@ -343,7 +343,8 @@ class TreeReader:
         Returns an ACL that denies all access if finding or decoding the real one would take long.
         All calls share a budget for such work, which is renewed after each applied batch.
         """
-        # An earlier call found this path slow. Even reading its record again would take long.
+        # An earlier call found this znode's ACL too long. Do not even read its record again, which
+        # contains the ACL and is therefore large.
         if path in self._slow_paths:
             return _NO_ACCESS
         packed = self.packed_acl(path)
@@ -376,8 +377,8 @@ class TreeReader:
     def find_last_acl(self, path: str) -> Steps[None]:
         """Search history for a deleted znode's ACL, so that the next ``last_packed_acl`` is quick.
 
-        The search yields during slow work, and stops if the reader is closed. Work adds up across
-        calls, so a series of short searches yields too.
+        The search yields during slow work, and stops if the reader is closed. The count of work
+        carries over between calls, so a series of short searches also yields from time to time.
         """
         revision = 0 if self._find(path) else self.last_revision(path)
         if revision <= self.floor:
@@ -436,8 +437,9 @@ class TreeReader:
         return cast("BehindTable", self._tables.blobs).committed.records.get(key)
 
     def flushed_blob(self, key: bytes) -> bytes:
-        """Read an old value for which the last applied batch's changes give only the blob key. The
-        value is read from the tree's file, which still has it even if history has dropped it."""
+        """Read a large old value that the last applied batch left out of its changes
+        (``AppliedBatch.unread``). The tree's file has the value until the next flush, even if it
+        has been trimmed from history."""
         table: Any = self._tables.blobs
         return self._blob(key, self._source.engine_get(key, None, table.base))
 
@@ -471,7 +473,7 @@ class TreeReader:
         self._move_to(state)
 
     def _move_to(self, state: State | None) -> None:
-        """Set the revision, and reset the budgets for work that reads may do without yielding."""
+        """Set the revision, and renew the budgets of ``quick_last_acl`` and ``find_last_acl``."""
         assert state is not None, "the state machine has initialised the tree"
         self._quick_bytes = self._quick_work = self._search_work = 0
         self._slow_paths: set[str] = set()

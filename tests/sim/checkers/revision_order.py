@@ -1,9 +1,9 @@
-"""Checks linearizability by verifying the order that the revisions in replies claim.
+"""Checks that a history is linearizable when its operations are ordered by revision.
 
-Every reply carries a revision, so no search is needed and the check takes O(n log n) time. It
-replays the committed log in the independent model, compares each reply with the model's result at
-that revision, and checks that the order respects real time. A history that passes is linearizable
-even if the revisions came from a faulty server, because a valid order has been shown.
+Every reply carries a revision, so the checker need not search for an order and takes O(n log n)
+time. It replays the committed log in a reference model of the tree (``tests.sim.model``), compares
+each reply with the model's result at that revision, and checks that the order respects real time.
+The servers' revisions need not be trusted: any order that passes proves linearizability.
 """
 
 from __future__ import annotations
@@ -58,7 +58,8 @@ epoch counts how often the session's sequence numbers have restarted."""
 
 
 def _replay(history: History) -> tuple[Executed, list[str]]:
-    """Replay the log. Return the executed writes, and the violations among reads and duplicates."""
+    """Replay the log in the model. Return the executed writes, and a violation for each read with a
+    wrong result or revision and for each write that was executed twice."""
     reads = sorted(
         (op for op in history.ops if not op.is_write and _is_placed(op)),
         key=lambda op: op.revision,

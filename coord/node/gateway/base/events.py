@@ -1,4 +1,4 @@
-"""Defines the callbacks through which gateway modules notify code that they may not import."""
+"""Callbacks that let low-level gateway modules notify the ``Node`` without importing it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Runs a connection's long request as a job, a generator that is advanced one step at a time.
 
-The connection is paused meanwhile, so nothing overtakes the reply. The job ends early if the
-connection is closed.
+The connection is paused meanwhile, so that its later requests are not answered first. The job ends
+early if the connection is closed.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Jobs:
             self.add(conn, xid, request, steps)
 
     def step(self, conn: Connection, xid: int, steps: Steps[None]) -> bool:
-        """Take one step, and return whether the request is still unanswered."""
+        """Advance the request's generator once, and return whether it has more steps to run."""
         try:
             return advance(steps)
         except StorageError:

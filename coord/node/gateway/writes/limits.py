@@ -1,9 +1,10 @@
 """Checks writes against this server's limits and the cluster's feature level.
 
-The checks run before a write enters the log. ``limits.multi_bytes_max`` must also be checked when a
-multi is applied, so its value is stored in the entry, and servers with different settings still
-agree on every result. A refused operation is replaced by a ``Refuse``, an operation that fails with
-the given error when it is applied.
+The checks run before a write enters the log. A write that fails them is still proposed, but the
+offending operation is replaced by a ``Refuse``, which fails with the given error when applied.
+
+The setting ``limits.multi_bytes_max`` must also be checked when a multi is applied. The proposing
+server stores its value in the entry, so that servers with different settings agree on the result.
 """
 
 from __future__ import annotations
@@ -53,8 +54,9 @@ class WriteLimits:
         self._ephemerals_max = context.settings.ephemerals_per_session_max
 
     def allows_multi(self, count: int) -> bool:
-        """Whether ``checked`` accepts any multi of ``count`` operations unchanged, provided that
-        they have ASCII paths and create no ephemeral znode."""
+        """Whether ``checked`` can be skipped for a multi of ``count`` operations, because it would
+        return the multi unchanged. The caller must verify that all paths are ASCII and that no
+        ephemeral znode is created."""
         is_old = self._store.machine.feature_level < LIMITS_LEVEL
         return not is_old and count * MULTI_OPERATION_BYTES <= self._multi_bytes_max
 
@@ -127,8 +129,9 @@ class WriteLimits:
         return rq.Multi(tuple(operations)) if is_multi else operations[0]
 
     def with_setting(self, multi: bytes) -> bytes:
-        """Append ``limits.multi_bytes_max`` to an encoded multi, unless it has its default value or
-        the feature level does not allow the field."""
+        """Append the setting ``limits.multi_bytes_max`` to an encoded multi, so that every server
+        applies the multi with the same limit. The setting is left out if it has its default value
+        or the feature level is too low for the field."""
         is_default = self._multi_bytes_max == LEVEL_2.txn_history_bytes
         if is_default or self._store.machine.feature_level < LIMITS_LEVEL:
             return multi
@@ -145,18 +148,17 @@ class WriteLimits:
         The path is allowed if the znode with that character in its name already exists, because
         another protocol can create one."""
         prefix = foreign_prefix(path) if conn.is_zookeeper else ""
-        # If the client's roles do not cover the path, an error here would reveal whether the znode
-        # exists. Such a write is refused when it is applied.
+        # Skip the check if the client's roles do not cover the path, because the error would reveal
+        # whether the znode exists. The role check refuses such a write when it is applied.
         is_visible = bool(prefix) and role_allows(prefix, ALL, conn.identities_here)
         if is_visible and self._tree.reader.stat(prefix) is None:
             raise BadArgumentsError(f"path {path!r} has a character that is not allowed")
 
     def _check_mode(self, mode: int) -> None:
-        """Refuse to create a znode in the mode LOCK_WAITER below the feature level of that mode.
+        """Refuse the create mode LOCK_WAITER if the cluster's feature level is too low for it.
 
-        A lagging server does not refuse wrongly. A client learns from its handshake with this
-        server whether the mode is available, so if the client uses the mode, this server has
-        already applied that level.
+        The check is correct even if this server lags. A client uses the mode only if its handshake
+        with this server offered it, and then this server has already applied the required level.
         """
         if mode == rq.LOCK_WAITER and self._store.machine.feature_level < LOCK_WAITER_LEVEL:
             text = f"mode {mode} requires feature level {LOCK_WAITER_LEVEL}: {HOW_TO_RAISE}"
@@ -170,8 +172,8 @@ class WriteLimits:
             ).at_limit("ephemerals")
 
     def check_size(self, request: Any, size: int) -> None:
-        """Raise TooLargeError unless a write that does not fit in one log entry may be split into
-        parts. ``size`` is its encoded size in bytes."""
+        """Check a write that is too large for one log entry. Raises TooLargeError if it cannot be
+        split over several entries either. ``size`` is its encoded size in bytes."""
         if self._store.machine.feature_level < LIMITS_LEVEL:
             text = f"a write of more than {COMMAND_BYTES_MAX} bytes {_UPGRADE}"
             raise TooLargeError(text).at_limit("feature_level")
@@ -194,8 +196,8 @@ def _creates_ephemeral(operation: Any) -> bool:
 
 
 def _check_quota_scans(operations: Sequence[Any]) -> None:
-    """Refuse a multi that creates several quota statistics znodes. Applying each one counts the
-    znodes of a subtree, and release 0.1.0 serves no requests meanwhile."""
+    """Refuse a multi that creates several quota statistics znodes. Each such create counts the
+    znodes of a subtree, and a member that runs release 0.1.0 serves no requests while it counts."""
     if sum(type(each) is rq.Create and is_stats_path(each.path) for each in operations) > 1:
         text = f"a transaction that creates several zookeeper_stats znodes {_UPGRADE}"
         raise BadArgumentsError(text).at_limit("feature_level")
