@@ -141,10 +141,12 @@ class NodeAccess:
 
     @property
     def event_history(self) -> int:
-        """The part of an HTTP event id that differs after a cluster is restored or recreated.
+        """A number that changes when the cluster is restored or recreated. HTTP event ids include
+        it.
 
-        A restore draws a random history id, but every bootstrap stores FIRST_HISTORY. A cluster
-        that was never restored therefore uses its cluster id instead.
+        The history id alone would not do: a restore draws a random one, but every newly
+        bootstrapped cluster has the same one, FIRST_HISTORY. Such a cluster uses its cluster id
+        instead.
         """
         if self.history_id != FIRST_HISTORY:
             return self.history_id
@@ -153,9 +155,9 @@ class NodeAccess:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Return a value to pass to ``history`` in place of ``before``. It selects the same page,
-        but saves ``history`` a search. This method does that search and yields to the event
-        loop."""
+        """Find where the page of ``history`` for ``before`` starts, yielding to the event loop
+        during the search. Returns an equivalent ``before``, for which ``history`` need not
+        search."""
         return self._node.admin.history_start(path, before, who)
 
     def history(
@@ -183,13 +185,13 @@ class NodeAccess:
     def search(
         self, path: str, arguments: dict[str, Any], who: tuple[Identity, ...]
     ) -> Generator[None, None, dict[str, Any]]:
-        """A page of the native protocol's search request."""
+        """Return one page of results for the native protocol's search request."""
         return search_page(lambda: self.reader, path, arguments, who)
 
     def usage(
         self, path: str, arguments: dict[str, Any], who: tuple[Identity, ...]
     ) -> Generator[None, None, dict[str, Any]]:
-        """A page of the native protocol's usage request."""
+        """Return one page of the sizes of a subtree, for the native protocol's usage request."""
         return usage_page(lambda: self.reader, path, arguments, who)
 
     @property
@@ -239,7 +241,8 @@ class NodeAccess:
         )
 
     def shortage(self) -> str:
-        """The reason why this server lacks disk space or quota; empty if it has both."""
+        """Why this server is out of disk space or over its storage quota; empty if it is
+        neither."""
         store = self._node.store
         return "" if store.writes_allowed() else store.space.reason
 

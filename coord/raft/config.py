@@ -30,7 +30,8 @@ class RaftConfig:
     random number of ticks below this value is added to that wait. The default adds none, because
     the ticks of different servers are out of phase anyway."""
     stuck_commit_ticks: int = 100
-    """A leader with pending entries steps down if its commit index or disk stalls this long."""
+    """A leader with pending entries steps down if, for this long, no further entry becomes both
+    committed and durable on the leader's own disk."""
 
     max_slice_bytes: int = MIB
     """The limit on the bytes of entries in one AppendEntries. A larger entry is sent alone."""
@@ -41,7 +42,7 @@ class RaftConfig:
     max_uncommitted_bytes: int = 32 * MIB
     """The leader refuses proposals once its uncommitted entries reach this size."""
     max_apply_bytes: int = 4 * MIB
-    """The approximate limit on the committed entries in one Ready."""
+    """The approximate limit on the total size of the committed entries in one Ready."""
     cache_bytes: int = 8 * MIB
     """The size of the cache of applied entries, which serves followers that are slightly behind."""
 

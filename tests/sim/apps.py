@@ -35,7 +35,8 @@ PATIENCE_S: Final = 1.5
 
 
 class Watcher:
-    """Opens a watch stream and records its events between reads, for the ``watches`` checker."""
+    """Records a watch stream's events for the ``watches`` checker. After each sync, it also records
+    the sync's revision and how many events had arrived by then."""
 
     def __init__(self, owner: AppClient, stream: random.Random, keys: int) -> None:
         self._owner = owner
@@ -130,7 +131,8 @@ def _packed(stat: Stat | None) -> bytes | None:
 
 
 class Holder:
-    """Contends for a lock or leadership, and works under it both with and without a guard."""
+    """Contends for a lock or leadership. While it has the hold, it records the times at which it
+    believes so, and sometimes makes a write with the hold's guard."""
 
     def __init__(self, owner: AppClient, stream: random.Random) -> None:
         self._owner = owner

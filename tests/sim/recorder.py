@@ -1,7 +1,8 @@
-"""Records the operations and sessions of the library's ``Session`` state machine in the history.
+"""Records a client library ``Session``'s operations and sessions in the history, for the checkers.
 
-The library's errors carry no revision. A refused write is recorded with ``UNKNOWN_REVISION``, and
-the checkers rely on the log for it. For a refused read, the revision is taken from the reply.
+The checkers need each operation's revision, but the library's exceptions carry none. A refused
+write is recorded with ``UNKNOWN_REVISION``, and the checkers look it up in the Raft log. For a
+refused read, the revision is taken from the reply before the library turns it into an exception.
 """
 
 from __future__ import annotations
@@ -163,15 +164,15 @@ class SessionRecorder:
         self._history.breach(rule, f"{self._process.name}: {what}")
 
     def lost(self) -> None:
-        """Mark the pending operations as resent, because the connection was lost."""
+        """Record that the connection was lost, by marking every pending operation as resent."""
         for waiting in self.waiting:
             waiting.op.sent_again = True
 
     def note(self) -> None:
-        """Copy session state and sequence numbers to the history before the machine drops them.
+        """Copy session state and sequence numbers to the history before the ``Session`` drops them.
 
-        A write that had a sequence number when its session ended keeps that session and number,
-        because the library uses them to query its result.
+        If a write already had a sequence number when its session ended, the history keeps the old
+        session id and that number, because the library uses them to query the write's result.
         """
         session = self._machine.session_id
         self._note_sent()
@@ -188,7 +189,8 @@ class SessionRecorder:
         self._note_session()
 
     def _note_refusal(self, operation: Operation, reply: Reply, now_ms: int) -> None:
-        """Keep the revision of a refused read before the machine turns the reply into an error."""
+        """Keep the revision of a refused read before the ``Session`` turns the reply into an
+        error."""
         if isinstance(operation.waiter, Waiting) and reply.code in READ_RESULTS:
             operation.waiter.refused_at = reply.revision
         self._read_refused(operation, reply, now_ms)
@@ -206,7 +208,7 @@ class SessionRecorder:
                 waiting.xid = xid
 
     def _given_up(self, waiting: Waiting) -> None:
-        """Update a write that no caller waits for.
+        """Correct the recorded sequence number of a write that no caller waits for any more.
 
         If the write turns out to have had no effect, another write reuses its sequence number, so
         the history must not keep the number for this one.

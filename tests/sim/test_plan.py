@@ -1,4 +1,7 @@
-"""Plans survive serialization, and their generator covers every fault and setting."""
+"""Tests of plans, which describe a simulation run's cluster, clients and faults.
+
+Plans survive serialization, and their generator covers every fault and setting.
+"""
 
 from __future__ import annotations
 
@@ -83,8 +86,8 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
 
 
 def test_what_few_runs_have_changes_nothing_else() -> None:
-    """Where ``draw_at_level_1`` differs from ``draw_usual`` for a seed, it only adds programs from
-    MORE_PROGRAMS and faults of certain kinds."""
+    """The optional workloads and faults that ``draw_at_level_1`` adds to some base plans
+    (``draw_usual``) come from fixed lists, and leave the base plan's workloads unchanged."""
     more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
 
     assert len(SEEDS) // 4 < len(more) < len(SEEDS)
@@ -97,8 +100,9 @@ def test_what_few_runs_have_changes_nothing_else() -> None:
 
 
 def test_most_plans_test_the_current_level() -> None:
-    """Most plans start at the current feature level with its workloads and lowered thresholds, and
-    most have an observer. Some start at level 1."""
+    """Most plans start at the current feature level, run that level's workloads, and lower the
+    thresholds above which a request counts as large. Most have an observer. Some start at level
+    1."""
     plans = [draw(seed) for seed in SEEDS]
     current = [plan for plan in plans if plan.level == FEATURE_LEVEL]
     half = len(plans) // 2

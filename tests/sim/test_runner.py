@@ -137,7 +137,8 @@ def test_a_bad_file_is_refused(tmp_path: Path, text: str) -> None:
 
 
 def test_a_failure_of_a_drawn_plan_needs_its_seed_only() -> None:
-    """The failure report of an unmodified plan ends with the command that replays its seed."""
+    """If a failing plan can be regenerated from its seed, the report ends with the command that
+    replays the seed."""
     report = keeping.report(Result(draw(9), ["Stuck: …"]))
 
     assert report.endswith("python -m tests.sim --seed 9 --trace")
@@ -146,7 +147,8 @@ def test_a_failure_of_a_drawn_plan_needs_its_seed_only() -> None:
 def test_a_failure_of_another_plan_names_its_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A modified plan that fails is saved, and the report says how to replay the file."""
+    """A failing plan that cannot be regenerated from its seed is saved to a file, and the report
+    says how to replay that file."""
     monkeypatch.setattr(keeping, "FAILED", tmp_path)
 
     report = keeping.report(Result(replace(draw(9), clients=99), ["Stuck: …"]))

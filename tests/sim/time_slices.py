@@ -1,7 +1,8 @@
-"""Ends a server's time slices at random steps.
+"""Makes a simulated server's long jobs yield to the event loop at random points.
 
-A server does long work in steps, and yields to its event loop when a time slice ends. The simulated
-clock stands still inside a callback, so no slice would ever end by itself.
+A server runs the steps of a job until a stopwatch shows that the job's *time slice* has ended, and
+then yields. The simulated clock stands still inside a callback, so no slice would ever end by
+itself.
 """
 
 from __future__ import annotations

@@ -23,7 +23,8 @@ from tests.sim.plan import Plan
 
 @contextmanager
 def in_force(plan: Plan) -> Iterator[None]:
-    """Apply the plan's knobs, and patch in the simulated next version (see ``upgrade``)."""
+    """Within the ``with`` block, set the server constants to the plan's values (its *knobs*), and
+    patch in the simulated next version (see ``upgrade``)."""
     knobs = plan.knobs_in_force()
     assert knobs.sample_entries % knobs.checkpoint_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [

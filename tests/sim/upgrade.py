@@ -1,8 +1,10 @@
-"""A simulated next version of coord, which supports the feature level after the plan's.
+"""A simulated next version of coord, for testing rolling upgrades.
 
-That level adds an entry type, the *mark*, which updates a metadata record in the tree. It also
-widens the session row with the index of the entry that wrote it. Either format stops an older
-server, so the cluster must not write them until every member has announced the level.
+This version supports one feature level more than the run's ``Plan`` specifies. The new level adds
+an entry type, the *mark*, which updates a metadata record in the tree. It also adds a field to each
+session's row in the tree: the index of the entry that wrote the row. A row with this field is
+called *wide*. An older server stops on a mark or a wide row, so the cluster must not write either
+until every member has announced that it supports the level.
 
 An existing row keeps its width until its session changes. The next version therefore has to read
 both widths, in the tree at startup and in snapshots.
@@ -41,7 +43,7 @@ ROW_FIELDS: Final = 6
 
 
 class NextLimits(ApplyLimits):
-    """Limits whose type marks a state machine as belonging to the next version."""
+    """A state machine that is given limits of this class behaves as the next version."""
 
     level: ClassVar[int]
 
@@ -87,9 +89,9 @@ _checkpoint_narrow: Final = retention._checkpoint_sessions
 def checkpoint_sessions(ctx: ApplyContext) -> Steps:
     """Write the sessions that changed since the last checkpoint, as the server's version would.
 
-    The next version writes exactly the rows that changed since the last regular checkpoint. In the
-    current version, replicas may differ in which unchanged rows they write again. That would be
-    unsafe here, because writing a row again can change its width.
+    The current version may also rewrite unchanged rows, and replicas may differ in which ones. The
+    next version writes exactly the rows that changed since the last regular checkpoint. Rewriting a
+    row can make it wide, so the replicas would otherwise diverge.
     """
     if not isinstance(ctx.limits, NextLimits):
         yield from _checkpoint_narrow(ctx)
@@ -113,7 +115,9 @@ def _rewrite_attached(ctx: ApplyContext, payload: bytes) -> None:
 def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
     """Write a session row, in the wide format if the feature level allows it.
 
-    The level is read as of this entry, because servers split the log into batches differently.
+    The level is read from the batch's uncommitted state, so that it reflects all earlier entries.
+    The level at the start of the batch could differ between servers, because they split the log
+    into batches differently.
     """
     packed = row.encode()[CRC_BYTES:]
     level = ctx.others("facts").load(FEATURE_LEVEL)

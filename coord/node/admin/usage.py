@@ -1,8 +1,9 @@
 """Measures the space that a subtree and its history take, a page at a time.
 
-The pages cover the znodes first and the history second. The server keeps nothing between them, so
-any server can answer the next one. A znode counts only if the client may read it and could find it
-by listing from the requested path, or from one of its grants below that path.
+The pages cover the znodes first and the history second. The server keeps no state between pages, so
+any server can answer the next request. A znode counts only if the client may read it and could
+reach it by listing children, starting at the requested path or at a path below it on which the
+client has a grant.
 """
 
 from __future__ import annotations
@@ -50,8 +51,8 @@ def usage_page(
     depth = integer_in("depth", arguments.get("depth", 1), 0, DEPTH_MAX)
     page = _Page(reader, path, depth, who)
     roots = yield from roots_of(reader, path, who)
-    # Decide this from the client's grants alone, so as not to reveal whether any znodes exist
-    # outside them.
+    # A client whose grants cover only part of the subtree is always told that the result is
+    # partial. Checking whether any znodes were in fact left out would reveal that they exist.
     page.is_partial = roots != [path]
     following: Cursor | None
     if arguments.get("since") is None:
@@ -86,8 +87,8 @@ class _Page:
         self._who = who
         self._path_bytes = self._work = self._paused_at = 0
         self._readable: dict[str, bool] = {}
-        """Cached results of ``_may_read_history``. An ACL change while this page is built outdates
-        them, so the page covers only revisions that existed when it was begun."""
+        """Cached results of ``_may_read_history``. They may be wrong for revisions after an ACL
+        change, so ``add_history`` stops at the revision that was current when it was called."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""
@@ -117,7 +118,7 @@ class _Page:
                 if self._work >= PAGE_WORK:
                     return {"since": since, "until": until}
                 changes = changes_on_demand(lambda: self._reader().journal(), row)
-                with suppress(CompactedError):  # History that was just dropped takes no space.
+                with suppress(CompactedError):  # Skip a row that was dropped during a yield.
                     for at, change in enumerate(changes):
                         if self._path_bytes >= PAGE_BYTES:
                             return {"since": row.revision - 1, "skip": at, "until": until}
@@ -139,7 +140,8 @@ class _Page:
             self.is_partial |= revision > self._reader().floor
             return
         size = CHANGE.size + sum(len(it) - CRC_BYTES for it in records)
-        # A large value belongs to history once it has been replaced or deleted.
+        # A large value is stored outside its record. Count it as history only in the change that
+        # replaces or deletes it.
         if old and old[FLAGS_AT] & BLOB and not (new and new.endswith(old[Node.of(old).data_at :])):
             size += _blob_bytes(old)
         self._sizes_of(path)[2] += size
@@ -169,8 +171,9 @@ class _Page:
         return self._readable[path]
 
     def _allows(self, path: str, packed: bytes) -> Steps[bool]:
-        """Whether a packed ACL allows reading. Callers skip this for the open ACL, b"", since they
-        have already checked the roles."""
+        """Whether the client's roles and the packed ACL allow reading ``path``. Callers have
+        already checked the roles, so they skip this call if the ACL is open to everyone (packed as
+        b"")."""
         yield from self._reader().acl_loader.load(packed)
         return authorization.allows(path, unpack(packed), READ, self._who)
 

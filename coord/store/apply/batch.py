@@ -124,7 +124,7 @@ class ApplyContext:
 
     @property
     def history_size(self) -> int:
-        """``State.history_size``, including the current batch."""
+        """The bytes that history occupies (``State.history_size``), including the current batch."""
         return self._history_before + self.totals.size + self.tree.tombstone_bytes
 
     def others(self, name: str) -> Records:
@@ -136,17 +136,17 @@ class ApplyContext:
         return records
 
     def put(self, name: str, key: bytes, body: bytes) -> None:
-        """Write a record to one of the tables of ``others``."""
+        """Write a record to the table ``name``, which must be one that ``others`` accepts."""
         records = self.others(name)
         records.store(key, NO_CRC + body)
 
     def drop(self, name: str, key: bytes) -> None:
-        """Delete a record from one of the tables of ``others``."""
+        """Delete a record from the table ``name``, which must be one that ``others`` accepts."""
         self.others(name).store(key, None)
 
     def require_level(self, level: int) -> None:
-        """Raise the tree's format, so that releases without this feature level refuse to open
-        it."""
+        """Raise the tree's format version, so that releases that lack feature level ``level``
+        refuse to open the tree."""
         self.format = max(self.format, min(level, NEWEST_FORMAT))
 
     def enter(self, index: int, wall_ms: int, log_ms: int, session: int, who: Any) -> None:
@@ -163,7 +163,8 @@ class ApplyContext:
     def answer(
         self, kind: int, session: int, generation: int, seq: int, code: int, body: tuple[Any, ...]
     ) -> None:
-        """Report the current entry's outcome."""
+        """Add the current entry's outcome to the batch's results, from which clients are
+        answered."""
         self.batch.results.append(
             _new(Applied, (self.index, kind, session, generation, seq, code, body))
         )
@@ -237,7 +238,7 @@ class ApplyContext:
 def obstacle(
     row: SessionRow | None, generation: int, seq: int, acked: int, in_flight_max: int
 ) -> tuple[int, tuple[Any, ...]] | None:
-    """Decide whether a session's write may be executed. This is the full exactly-once check.
+    """Decide whether a session's write may be executed, so that it takes effect once and in order.
 
     Returns None if the write is the session's next one. Otherwise the write must have no effect,
     and the result is the (code, body) of its reply. A duplicate gets the reply of the original,

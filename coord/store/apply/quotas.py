@@ -1,9 +1,9 @@
 """Enforces subtree quotas, stored in the znodes that ZooKeeper's tools use.
 
-The subtree /p has a quota while /zookeeper/quota/p/zookeeper_limits exists. Its sibling
-zookeeper_stats holds the usage, which is counted on creation and updated by every write below /p
-without a new version, revision or event. Of nested quotas, the innermost applies. Both znodes have
-this format:
+The subtree /p has a quota while /zookeeper/quota/p/zookeeper_limits exists. The sibling znode
+zookeeper_stats holds the usage, which is counted when that znode is created. Every write below /p
+then updates the usage, without giving zookeeper_stats a new version, revision or event. Of nested
+quotas, the innermost applies. Both znodes have this format:
 
     count=COUNT,bytes=BYTES=;byteHardLimit=BYTES;countHardLimit=COUNT
 
@@ -39,7 +39,8 @@ _COUNTED_BYTES: Final = 1_024
 """``count_subtree`` yields after about COUNTED_AT_ONCE znodes. For that purpose, this many bytes of
 a record count as one more znode."""
 _COPY_WEIGHT: Final = 3
-"""The cost, per root, of copying the set of quota roots. See ``_set_limited``."""
+"""When the set of paths that have a quota is copied, each path counts as this many bytes towards
+``Tree.acl_bytes``. See ``_set_limited``."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _QUOTA_ROOT: Final = QUOTA.encode()
@@ -155,9 +156,12 @@ def after_delete(tree: QuotaTree, raw: bytes) -> None:
 
 
 def _set_limited(tree: QuotaTree, limited: frozenset[bytes]) -> None:
-    """Replace the set of quota roots. The cost of copying it is added to ``acl_bytes``, which apply
-    already tests after every write to decide when to yield. A second counter would slow down all
-    writes."""
+    """Replace the set of paths that have a quota.
+
+    The caller has copied the set, which is slow if it is large. That work is added to
+    ``acl_bytes``, although it involves no ACL, because apply already checks that counter after
+    every write to decide when to yield. A second counter would slow down all writes.
+    """
     tree.limited = limited
     tree.acl_bytes += _COPY_WEIGHT * len(limited)
 
@@ -178,7 +182,7 @@ def limited_paths(txn: ReadTxn, tables: Tables, keys: PathKeys) -> frozenset[byt
 
 
 def _split(raw: bytes) -> tuple[bytes, bytes]:
-    """Split a path below /zookeeper/quota into the root of its subtree and its last name."""
+    """Split /zookeeper/quota/a/b/NAME into the path that the quota is for, /a/b, and NAME."""
     quota_path, _, name = raw.rpartition(b"/")
     return quota_path[len(_QUOTA_ROOT) :], name
 
@@ -190,7 +194,8 @@ def quota_of(limited: frozenset[bytes], raw: bytes) -> bytes | None:
     end = len(raw)
     scan_cost = _SHORT_PATH_BYTES * len(limited)
     if end > scan_cost or (end > _SHORT_PATH_BYTES and end * raw.count(b"/") > scan_cost):
-        # Looking up every ancestor would take time quadratic in the depth.
+        # For a long path, test each quota instead. Looking up every ancestor, as below, would take
+        # time quadratic in the depth.
         around = [it for it in limited if raw.startswith(it) and raw[len(it) : len(it) + 1] in b"/"]
         return max(around, key=len) if around else None
     while end > 0:

@@ -73,9 +73,9 @@ from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 
 SESSION_WAIT_MS_MIN: Final = 10_000
-"""The shortest default time that a restored server waits for the former cluster's sessions to
-expire. It is the client's default session timeout, because the source does not list sessions that
-were opened after its last entry."""
+"""By default, a restored server waits at least this long for the former cluster's sessions to
+expire. Sessions opened after the source's last entry have unknown timeouts, so they are assumed to
+use the client's default, which is this value."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
 """Small enough for a JSON number to represent a history id exactly."""
@@ -94,7 +94,8 @@ class Restored:
     found_index: int
     revision: int
     session_wait_ms: int = 0
-    """How long the first start waits before it serves."""
+    """How long the restored server waits at its first start, before serving clients, for the former
+    cluster's sessions to expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,7 +299,7 @@ def _lay_out(scratch: Path, base: SnapshotFile | None) -> None:
 
 @contextmanager
 def open_machine(scratch: Path) -> Iterator[tuple[WriteBehind, StateMachine]]:
-    """A state machine on the tree in ``scratch``, which keeps no history."""
+    """Open a state machine on the tree in ``scratch``, configured to retain no history."""
     env = WriteBehind(open_environment(scratch, sync=False))
     try:
         yield env, StateMachine(env, _LIMITS)

@@ -2,9 +2,10 @@
 
     python -m coord.store.datadir.verify_snapshot FILE
 
-LMDB can abort on a corrupt file, and the checks would block the event loop for seconds. In order,
-they cover the SHA-256, the page structure (without LMDB), the tree's metadata, and the state digest
-recomputed from every record.
+A separate process is needed because LMDB can abort on a corrupt file, and because the checks would
+block the server's event loop for seconds. In order, the checks cover the SHA-256, the page
+structure (without using LMDB), the tree's metadata, and the state digest recomputed from every
+record.
 
 A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
 with exit code 65 (corrupt), 74 (could not check) or 78 (newer format).

@@ -113,8 +113,9 @@ class Environment(Protocol):
     damage: tuple[type[Exception], ...]
     """The subset of ``failures`` that indicates a corrupt file."""
     commit_checksum: int | None
-    """A nonzero 32-bit checksum of the state, which ``RaftLog`` sets before each commit. After
-    opening, it is the checksum of the newest commit, or None if that is unknown."""
+    """A nonzero 32-bit checksum that ``RaftLog`` sets before each commit, and checks at startup to
+    detect writes that the disk has lost. After opening, it is the value set for the newest commit,
+    or None if that is unknown."""
 
     def table(self, name: str) -> Table:
         """Open a table, creating it if it is missing. See rule 4 above."""

@@ -1,4 +1,8 @@
-"""Decodes large journal rows over several requests, each of which may do only limited work."""
+"""Limits the work that one request for a subtree's history spends on decoding the journal.
+
+A journal *row* holds the changes of one revision, and can be too large to decode in one request.
+Partly decoded rows are therefore cached, and the next request continues where the last stopped.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ to make progress, and would never finish if they evicted each other."""
 FREED_AT_ONCE: Final = 5_000
 """``forget_rows`` frees whole rows, and yields once it has freed at least this many changes."""
 _CHANGE_BYTES: Final = 200
-"""The memory of a decoded change, besides its records."""
+"""The estimated memory of a decoded change, excluding its old and new znode records."""
 
 
 class BudgetSpentError(Exception):
@@ -73,7 +77,7 @@ class BudgetedHistory:
     """Reads the tree and the journal for one request, with a budget for decoding large rows.
 
     Methods raise BudgetSpentError when the budget runs out. The work is not lost, because the
-    reader caches large rows between requests, by revision, least recently used first.
+    ``TreeReader`` caches large rows between requests. It evicts the least recently used row first.
     """
 
     def __init__(self, reader: TreeReader, budget: int) -> None:

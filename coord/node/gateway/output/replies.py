@@ -1,8 +1,8 @@
 """Sends replies and closes connections on behalf of all request handlers.
 
 Frames are collected in each connection's outbox, so that a flush makes one socket write per
-connection. Queuing a frame schedules a flush for the next event loop iteration, so a handler need
-not flush. It does so only for ordering, back-pressure or latency.
+connection. Queuing a frame schedules a flush for the next event loop iteration. A handler calls
+``flush`` itself only to keep frames in order, to notice a full socket, or to reduce latency.
 
 A watch event must be sent before any reply that reflects its change (guarantee 3 in
 docs/guide/guarantees.md). Otherwise a client could read the new state while it still assumes that
@@ -114,8 +114,12 @@ class Replies:
             self._queues.write_pieces(conn, pieces)
 
     def event(self, conn: Connection, revision: int, frame: bytes) -> None:
-        """Send a watch event. It bypasses the outbox unless a reply may have to precede it. When a
-        change has many watchers, the first ones thus need not wait until all events are built."""
+        """Send a watch event.
+
+        The event is written directly to the socket unless a reply may have to precede it. If a
+        change has many watchers, the first ones then get their events while the others' are still
+        being built.
+        """
         if conn.in_flight or conn in self._dirty:
             conn.outbox.add_at(revision, frame)
             self.mark(conn)
@@ -126,9 +130,10 @@ class Replies:
     def answer_ping(self, conn: Connection, xid: int) -> None:
         """Reply to a session heartbeat, ahead of undelivered events.
 
-        A backlog of events must not make the client time out. The reply then reports only a
-        revision whose events have all been sent, because a client that resumed its watches from a
-        later one would miss the rest.
+        A backlog of events must not make the client time out. A reply that overtakes events carries
+        the revision up to which all events have been sent, instead of the current revision. A
+        client that reconnected and resumed its watches from the current one would miss the unsent
+        events.
         """
         if conn.phase is Phase.CLOSED:
             return
@@ -228,7 +233,7 @@ class Replies:
 
 
 def _stop_serving(conns: Iterable[Connection]) -> list[Connection]:
-    """Stop serving connections, and return those that were still served.
+    """Stop serving the connections, and return those that had not been stopped already.
 
     Their further requests and heartbeats are dropped, but they may still receive events and the
     results of earlier writes.

@@ -1,7 +1,7 @@
-"""Answers the reads that a connection's roles do not allow.
+"""Handles reads of paths that a connection's roles do not cover.
 
-Exists and Children are still answered on an ancestor of a granted path: client libraries check each
-ancestor before they create a path, and browsing starts at the root.
+Most are refused. Exists and Children are still answered on an ancestor of a granted path, because
+client libraries check each ancestor before they create a path, and browsing starts at the root.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.reads.listings import Listings
 
 NAMES_AT_ONCE: Final = 256
-"""Names looked up in one step. A user can have 16,384 grants."""
+"""How many child names one step looks up when it lists an ancestor of granted paths. Each grant can
+add a name, and a user can have 16,384 grants."""
 
 
 def _is_keeper_probe(conn: Connection, request: Any) -> bool:
@@ -39,7 +40,9 @@ class ConfinedReads:
         self._listings = listings
 
     def serve(self, conn: Connection, xid: int, request: Any, refusal: NoAuthError) -> None:
-        """Reply now, or from a job."""
+        """Send ``refusal``, with two exceptions. Exists or Children on an ancestor of a granted
+        path is answered by a job, and a ZooKeeper Get of one of ``KEEPER_PROBES`` gets
+        NoNodeError."""
         is_lookup = type(request) is rq.Exists or type(request) is rq.Children
         if is_lookup and authorization.leads_to_grant(request.path, conn.identities_here):
             self._jobs.start(conn, xid, request, self._steps(conn, xid, request, refusal))

@@ -81,8 +81,8 @@ class LongReads:
         """Encode a long ACL in steps, and start again if it or the client's grants change
         meanwhile.
 
-        ``ShortReads.get_acl`` handles refusals, and znodes that have the open ACL but a large
-        record.
+        The reply is left to ``ShortReads.get_acl`` if the request must be refused, if the ACL is
+        open to everyone and so needs no steps, or after ACL_ATTEMPTS attempts.
         """
         for _ in range(ACL_ATTEMPTS):
             record = self._tree.reader.record(request.path)
@@ -138,8 +138,8 @@ class LongReads:
         return self._reads.listed(conn, request, names, stat, more=0 < count < listing.count)
 
     def _ephemerals(self, conn: Connection, xid: int, request: rq.Ephemerals) -> Steps[None]:
-        """List the session's ephemeral znodes. Its connection is paused, so it creates none
-        meanwhile."""
+        """List the session's ephemeral znodes. The session cannot create more during the job,
+        because its connection is paused."""
         found, cursor = self._listings.follow(), b""
         sorted_pages: list[list[str]] = []
         while True:

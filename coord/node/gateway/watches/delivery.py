@@ -50,7 +50,8 @@ class Delivery:
         """Start to deliver a batch's events. Call this after ``Replies.flush`` has sent the older
         replies, and before the replies to the batch's writes are queued.
 
-        The steps in ``first`` run before matching, and other work waits for them too.
+        ``first`` is an optional job to run before the batch is matched against the watches. Like
+        matching, it holds up apply, reads and other jobs until it ends.
         """
         assert not self._queues.is_matching, "apply waits while a batch is matched"
         is_short = first is None and len(batch.changes) <= LISTED_CHANGES_AT_ONCE
@@ -95,8 +96,8 @@ class Delivery:
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)
             yield min(len(matching.events) - at, STEP_ITEMS)
-        # Cap the size that this batch is charged in the event queues. Otherwise one very large
-        # batch could fill the queues by itself, which would stop the log from being applied.
+        # Cap how much this batch counts towards the event queues' size limit. Apply pauses while
+        # the queues are full, and one very large batch could otherwise fill them by itself.
         publication.size = min(publication.size, QUEUED_BYTES_MAX // 4)
         for path, deletion in matching.parents.items():
             acl_bytes = publication.note_parent(self._tree.reader, path, deletion)

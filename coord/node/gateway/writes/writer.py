@@ -118,7 +118,8 @@ class Writer:
         conn.replace_first(Waiting(xid, outcome, 0, 0, 0))
 
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
-        """Propose the connection's next write, or refuse it, or queue it for the window."""
+        """Propose the connection's next write, refuse it, or queue it until the write window has
+        room."""
         if is_its_turn and command.source is not None and command.revision < self._acl_revision:
             # An ACL changed while the write waited for room in the write window. The command may
             # depend on that ACL, so queue the original request to be encoded again.
@@ -181,23 +182,27 @@ class Writer:
     # --- results and lost connections -----------------------------------------------------------
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Let large writes send their next entries, and record whether the batch changed an ACL."""
+        """Tell ``PartSender`` which entries of multi-entry writes were applied, so that it can send
+        the next ones. Also record whether the batch changed an ACL."""
         if batch.parts:
             self._parts.on_applied(batch.parts)
         if _ACL in [change.kind for change in batch.changes]:
             self._acl_revision = batch.last
 
     def answer(self, conn: Connection, applied: Applied) -> bool:
-        """Reply to an applied write. Returns False if the connection is not waiting for this
-        result, because it is a duplicate, follows a gap that resending will fill, or has an older
-        generation."""
+        """Reply to an applied write.
+
+        Returns False without replying if the result is a duplicate, belongs to an older session
+        generation, or reports that an earlier write is missing and must be resent. Also returns
+        False after closing a connection whose protocol cannot express the write's error.
+        """
         in_flight = conn.in_flight
         if not in_flight or applied.generation != conn.generation:
             return False
         if applied.code == _GAP:
             # An earlier write of this session was reordered or lost before it reached the leader.
-            # The forwarder would not resend it unprompted, because it treats other sessions'
-            # applied writes as progress.
+            # Ask for a resend. The forwarder resends by itself only when writes stop being applied,
+            # and other sessions' writes can hide this session's stall.
             self._forwarder.resend_later()
             return False
         if in_flight[0][0] != applied.seq:
@@ -217,7 +222,8 @@ class Writer:
         return True
 
     def lost(self, conn: Connection) -> None:
-        """Release the writes of a connection that has ended. Those in flight may still commit."""
+        """Clean up after a connection has ended, and propose its queued writes if possible. Writes
+        that were already proposed may still commit."""
         self._parts.finish(conn)
         self._window.forget(conn)
         if conn.is_leaving:
