@@ -83,7 +83,7 @@ def timeout_s(app):
 
 
 def has_session(hold):
-    """Whether the session of the hold is certain to be open."""
+    """Whether the session in which ``hold`` was acquired is certain to be still open."""
     return hold._client.session_id == hold._session_id and hold._client.hold_remaining_s > 0
 
 

@@ -1,7 +1,7 @@
-"""Runs plans that Hypothesis generates, for the nightly search.
+"""Searches for failures by simulating plans that Hypothesis generates. Used by the nightly run.
 
-Hypothesis combines the fields of a plan freely, whereas the module ``drawing`` chooses them with
-fixed probabilities.
+A plan describes one simulated run: its cluster, clients and faults. Hypothesis combines the fields
+of a plan freely, whereas the module ``drawing`` chooses them with fixed probabilities.
 """
 
 from __future__ import annotations

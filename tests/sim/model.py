@@ -59,7 +59,9 @@ class TreeWithRoles(Tree):
 
 
 class Model(log.Model):
-    """Extends the model with null data, writes in parts, accounts and ``upgrade.MARK``."""
+    """Extends jepsen-lite's reference model with null znode data, large writes that span several
+    entries, user accounts, and the entry type that the simulated next version adds
+    (``upgrade.MARK``)."""
 
     no_ops = (*log.Model.no_ops, EDIT_ACCOUNTS, WRITE_PART, COUNT_SUBTREE, 399)
     tree: TreeWithRoles
@@ -71,7 +73,8 @@ class Model(log.Model):
         """The parts of each large write, by (session, generation, seq)."""
 
     def apply(self, index: int, entry_kind: int, payload: bytes) -> log.Answer | None:
-        """Apply an entry. A write in parts takes effect at the entry that joins them."""
+        """Apply an entry. A large write is logged as WRITE_PART entries, and takes effect at the
+        JOIN_PARTS entry that follows them."""
         if entry_kind != NORMAL_ENTRY:
             return super().apply(index, entry_kind, payload)
         stamp, command = payload[:16], payload[16:]

@@ -102,7 +102,8 @@ class Result:
 
     @property
     def is_drawn(self) -> bool:
-        """Whether the seed alone reproduces the plan."""
+        """Whether the plan is the one that ``draw`` generates from its seed, so that the seed is
+        enough to replay the run."""
         return self.plan == draw(self.plan.seed)
 
     def report(self, command: str = "") -> str:
@@ -202,10 +203,11 @@ def _seen_of_accounts(history: History) -> Counter[str]:
 
 
 def _judge_unfinished(cluster: Cluster, error: Exception) -> list[str]:
-    """Return the further problems of a run that ended with an exception.
+    """Return the problems to report in addition to the exception that ended a run.
 
-    A stuck cluster leaves a consistent history, so all checkers run. After any other exception,
-    only the violations that clients saw are reported.
+    If the cluster merely stopped making progress (``Stuck``), the recorded history is consistent,
+    so all checkers run. After any other exception, only the violations that clients saw are
+    reported.
     """
     history = cluster.history
     history.over_us = cluster.kernel.now_us
@@ -213,7 +215,8 @@ def _judge_unfinished(cluster: Cluster, error: Exception) -> list[str]:
 
 
 def _names_itself(error: Exception) -> bool:
-    """Whether the error is a named failure, such as an invariant's, and needs no traceback."""
+    """Whether the error is of a subclass of AssertionError, such as ``Stuck``. Such an error says
+    which check failed, so the report needs no traceback."""
     return isinstance(error, AssertionError) and type(error) is not AssertionError
 
 

@@ -288,7 +288,8 @@ def test_a_clogged_path_delivers_late_and_in_order() -> None:
 
 
 def test_a_killed_process_is_heard_of_and_a_dark_machine_is_not() -> None:
-    """A peer gets EOF after a kill. A power loss sends none, but a restart ends the stream."""
+    """When a process is killed, its peer gets EOF. When its machine loses power, the peer notices
+    nothing until the machine restarts."""
     kernel, one, two = _pair()
     two.process.crash()
     kernel.run_until(kernel.now_us + US_PER_S // 2)
@@ -417,7 +418,7 @@ def test_a_crash_leaves_a_transaction_whole_or_not_at_all() -> None:
 
 
 def test_a_stalled_disk_answers_late_and_a_failed_one_says_so() -> None:
-    """A stalled disk delays a write's callback, and a failed disk passes it the error."""
+    """A stalled disk delays a write's callback. If the disk fails, the callback gets the error."""
     kernel, _, log, writer = _disk(1)
     errors: list[BaseException | None] = []
     writer.stalled_until_us = US_PER_S

@@ -1,8 +1,8 @@
-"""Tests with clocks that run at half to twice their rate, far beyond the supported drift.
+"""Tests with clocks that run at half to twice the true rate, far beyond the supported drift.
 
-The timing guarantees of sessions and holds may fail. The others must not: operations are
-linearizable, a request takes effect once, and a fencing token protects guarded writes even if two
-clients believe that they hold the lock.
+The timing guarantees of sessions and locks may then fail. All other guarantees must still hold:
+operations are linearizable, a request takes effect once, and a fencing token protects guarded
+writes even if two clients believe that they hold the lock.
 """
 
 from __future__ import annotations

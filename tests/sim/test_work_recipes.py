@@ -69,8 +69,9 @@ def test_double_barrier_keeps_rounds_apart(sim):
     sim.until_more(rounds)
     assert below(sim.stop(), "/b") == ["/b/round"]
     assert max(map(len, rounds.values())) == 3
-    # The key of a round is the sequence number of the last znode that it admits. Keys differ by at
-    # least 3, because each participant creates a znode, even if it never learns of its admission.
+    # ``rounds`` is keyed by the sequence number of each round's last participant znode. A round
+    # lists fewer than 3 holds if a client never learned that it was admitted. That client's znode
+    # still used up a number, so the keys differ by at least 3.
     assert all(later - earlier >= 3 for earlier, later in itertools.pairwise(sorted(rounds)))
 
 
@@ -136,12 +137,14 @@ def test_queue_completes_each_item_once(sim):
 
 
 def test_a_partition_has_one_owner(sim):
-    """While members join and leave, no partition has two owners. The survivors get equal shares."""
+    """While clients join and leave, no partition has two owners. After the faults end, the
+    remaining clients own equal numbers of partitions."""
     working = {name: [] for name in "abcdefgh"}
     tokens = collections.defaultdict(int)
 
     async def work(partition):
-        # A task that is still stopping counts as an owner, unless its session may have expired.
+        # The previous owner's ``work`` must have finished, including its cleanup below, unless that
+        # owner's session may have expired.
         assert not any(map(has_session, working[partition.name]))
         assert partition.token > tokens[partition.name]
         tokens[partition.name] = partition.token

@@ -1,7 +1,7 @@
 """Resolves the host names of peers.
 
-A DNS lookup cannot be cancelled, and outlasts the connection timeout when the first name server
-does not respond.
+If the first name server does not respond, a DNS lookup takes longer than the timeout of a
+connection attempt. The lookup cannot be cancelled, so it is kept for the next attempt.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ def _address_of(sockaddr: tuple[Any, ...]) -> str:
 
 
 class PeerNames:
-    """Runs at most one lookup per name. If a dial times out, the next one reuses its lookup."""
+    """Resolves host names, with at most one lookup in progress for each host and port."""
 
     def __init__(self) -> None:
         self._lookups: dict[tuple[str, int], asyncio.Future[list[Any]]] = {}

@@ -1,7 +1,7 @@
 """Batches outgoing peer messages and chooses the order in which they are sent.
 
-Each message wakes its recipient. When servers share CPUs, that can delay a server for which a
-client is waiting, so messages that no client waits for are sent last.
+Each message wakes the recipient's process. When servers share CPUs, that process can take CPU time
+from a server that is answering a client. Messages that no client waits for are therefore sent last.
 """
 
 from __future__ import annotations
@@ -36,17 +36,19 @@ class PeerOutbox:
         wake: Callable[[], None],
         on_dropped: Callable[[NodeId], None],
     ) -> None:
-        """``awaiting`` is ``RaftNode.awaiting``, which this class maintains. ``wake`` requests a
-        flush of the driver, which ends with ``send_deferred``. ``on_dropped`` is called for each
-        batch that the transport drops."""
+        """``awaiting`` is ``RaftNode.awaiting``, the followers whose clients wait for a commit.
+        This class keeps that set up to date. ``wake`` schedules the Raft driver's next round of
+        output, which ends by calling ``send_deferred``. ``on_dropped`` is called for each batch
+        that the transport drops."""
         self.gathered: defaultdict[NodeId, list[Any]] = defaultdict(list)
         """The messages for the next ``send``, by peer."""
         self.deferred: dict[NodeId, Message] = {}
         """Messages that no client waits for. Only the newest is kept for each peer.
 
-        There are two kinds. A heartbeat that only carries the commit index would wake a follower to
-        apply entries while the leader applies them for a waiting client. A follower's
-        acknowledgement of entries that are already committed cannot advance the commit index.
+        The leader defers a heartbeat that only announces the commit index. It would make the
+        follower apply entries, and compete for CPU time, just when the leader is applying them for
+        a waiting client. A follower defers its acknowledgement of entries that are already
+        committed, because that acknowledgement cannot advance the commit index.
         """
         self._awaiting = awaiting
         self._recent: set[NodeId] = set()
@@ -67,8 +69,8 @@ class PeerOutbox:
         self._wrote_ms = now_ms
 
     def forwarded(self, peer: NodeId) -> None:
-        """Note that the peer forwarded commands. Its clients wait until it has applied them, so its
-        heartbeats must not be deferred."""
+        """Note that the peer has forwarded its clients' writes to this leader. The peer can answer
+        them only after it learns of their commit, so heartbeats to it must not be deferred."""
         self._awaiting.add(peer)
         self._recent.add(peer)
 
@@ -99,7 +101,8 @@ class PeerOutbox:
         self.gathered[peer].append(message)
 
     def _drop_earlier_round(self, peer: NodeId) -> None:
-        """Drop a queued heartbeat, because the answer to a later one confirms the same reads."""
+        """Drop the last queued message if it is the heartbeat of an earlier read round. The peer's
+        answer to the new round confirms the earlier round's reads too."""
         queued = self.gathered.get(peer)
         if queued and type(queued[-1]) is Heartbeat and queued[-1].read_round:
             queued.pop()
@@ -114,8 +117,8 @@ class PeerOutbox:
                 self._on_dropped(peer)
 
     def send_half(self) -> None:
-        """Send to half of the peers with queued messages, enough for a majority with this server.
-        Peers whose clients are waiting are chosen first."""
+        """Send the queued messages of half of the peers, rounded up, so that those peers and this
+        server can form a majority. Peers whose clients wait for a commit are chosen first."""
         ranked = sorted(self.gathered, key=self._awaiting.__contains__, reverse=True)
         self.send(ranked[: (len(ranked) + 1) // 2])
 

@@ -1,10 +1,12 @@
 """Decides which peers this server dials and which it accepts. No I/O.
 
 The log defines the membership, but a lagging server may know only members that have since been
-replaced. Until its log catches up, it also accepts a newer membership from the hello of a peer in
-the same cluster, provided that it lists both servers. A joining server accepts its configured peers
-while it knows no membership. It also adopts the newest membership that any member reports, because
-the leader may not be among the configured peers.
+replaced. Each peer therefore reports its membership in its *hello*, the handshake message. Until
+its log catches up, a server also *adopts* a newer membership from a peer in the same cluster,
+provided that this membership lists both of them.
+
+A joining server accepts its configured peers while it knows no membership. It also adopts the
+newest membership that any member reports, because the leader may not be among the configured peers.
 
 A member's address may change, so the server tries the advertised and the configured address as well
 as the one in the log.
@@ -29,8 +31,9 @@ class Standing(Enum):
     MEMBER = "member"
     """Messages are exchanged with the peer."""
     CANDIDATE = "candidate"
-    """The link stays open and the peer's hello is reported, but no messages are exchanged. The peer
-    may take part in a bootstrap, replace an old incarnation, or be added as a new member."""
+    """The link stays open and this server learns the peer's hello, but no other messages are
+    exchanged. The peer may take part in a bootstrap, replace an old incarnation, or be added as a
+    new member."""
     REFUSED = "refused"
 
 
@@ -63,8 +66,8 @@ class Roster:
         self._configured = dict(configured)
         self._overrides = dict(overrides)
         self._adopted: tuple[int, Membership] | None = None
-        """The (applied index, membership) adopted from a peer's hello. Invariant: the index was
-        above this server's applied index at adoption."""
+        """The membership adopted from a peer's hello, as (the peer's applied index, membership).
+        Invariant: at adoption, the peer's applied index was above this server's."""
         self._shown: dict[NodeId, str] = {}
         """The peer address that each admitted server advertised in its hello."""
         self.membership = Membership()
@@ -79,8 +82,9 @@ class Roster:
         self.invited = {peer: address for peer, address in peers.items() if peer not in members}
 
     def set_members(self, membership: Membership, index: int) -> None:
-        """Set the log's membership. An adopted one is dropped once the applied ``index`` has caught
-        up with it."""
+        """Record the membership from the log. ``index`` is this server's applied index. Once it
+        reaches the index at which a peer reported the adopted membership, that membership is
+        dropped."""
         self.membership = membership
         self.invite(self.invited)
         if self._adopted is not None and self._adopted[0] <= index:
@@ -96,7 +100,8 @@ class Roster:
         self._shown[peer] = address
 
     def introduction(self, own: Hello, index: int) -> Hello:
-        """The hello ``own``, updated with the applied ``index`` and the log's membership."""
+        """The hello to send to peers: ``own``, updated with this server's applied ``index`` and the
+        membership from its log."""
         if not self.membership.members:
             return replace(own, index=index)
         return replace(own, index=index, membership=self.membership)
@@ -120,19 +125,21 @@ class Roster:
         if peer in self._overrides:
             return (known,)
         addresses = (known, self._shown.get(peer, ""), self._configured.get(peer, ""))
-        # reconfig may list a server at a wildcard address, which would reach this host.
+        # Skip wildcard addresses such as 0.0.0.0, which ZooKeeper's reconfig command may have put
+        # in the membership. Dialling one would reach this host instead of the peer.
         return tuple(dict.fromkeys(it for it in addresses if it and not is_everywhere(it)))
 
     def adopt_membership(self, own: Hello, hello: Hello) -> bool:
         """Adopt the membership in ``hello`` if it is newer, and return whether it was adopted.
 
         Without this, a server that was down while its peers were replaced would refuse all current
-        members and never catch up. The adopted membership only decides which links are accepted.
-        Raft's configuration still comes from the log.
+        members and never catch up. The adopted membership only decides which peers are dialled and
+        accepted. Raft's configuration still comes from the log.
 
-        The sender must be a non-empty server of this cluster with a higher applied index. A removed
-        server therefore cannot readmit itself at a server that has applied its removal. The
-        membership must list the sender, and also this server unless it is still joining.
+        The sender must have been a committed member of this cluster (not ``Hello.empty``) and have
+        a higher applied index than this server. A removed server therefore cannot readmit itself
+        at a server that has applied its removal. The membership must list the sender, and also
+        this server unless it is still joining.
         """
         if not own.cluster_id or hello.cluster_id != own.cluster_id or hello.empty:
             return False
@@ -151,8 +158,9 @@ class Roster:
 
         A member is recognised by its id and incarnation. A wiped server has forgotten its votes and
         acknowledgements, so counting it as the old member could elect two leaders in a term or lose
-        committed entries (dissertation §3.8). It is only a candidate until the leader adds it. An
-        unlisted server that is not empty has been removed or replaced, and is refused.
+        committed entries (dissertation §3.8). Its standing is CANDIDATE until the leader adds it.
+        A server that was once a committed member (not ``Hello.empty``) but is missing from the
+        membership has been removed or replaced, and is refused.
 
         These checks prevent accidents. They do not authenticate the peer.
         """
@@ -204,14 +212,16 @@ class Roster:
 
 
 def _everybody(membership: Membership) -> tuple[Member, ...]:
-    """The outgoing and then the new members, so that a replaced member's new address wins."""
+    """The old voters of a joint configuration, followed by the new members. In a dict built in this
+    order, a replaced member's new address overwrites its old one."""
     return (*membership.outgoing, *membership.members)
 
 
 def cluster_in_refusal(reason: str) -> str:
-    """The cluster id of a peer that refused this server for belonging to another; else empty.
+    """Extract the peer's cluster id from its reason for refusing this server.
 
-    A refusal carries only text, so this wording of ``_misfit`` is part of the peer protocol.
+    Returns "" unless the reason is that the two belong to different clusters. A refusal carries
+    only text, so the wording of that message in ``_misfit`` is part of the peer protocol.
     """
     found = re.fullmatch(r"node \d+ belongs to cluster [0-9a-f]+, node \d+ to ([0-9a-f]+)", reason)
     return found[1] if found else ""

@@ -48,8 +48,10 @@ def with_acl_loaded(write: Callable[[], object]) -> Generator[None, None, object
 
 
 def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple[bytes, bytes]]:
-    """Pack a long ACL in steps. Returns the payload with nil in place of the ACL, and the result of
-    ``pack_acl``.
+    """Take a long ACL out of the command ``payload``, and convert it to its stored form in steps.
+
+    Returns the payload with msgpack's nil in place of the ACL, and the ACL as ``pack_acl`` would
+    return it.
 
     Returns (payload, b"") unless the ACL is long and valid. An invalid ACL thus stays in the
     command, and is reported like a short one when the write is applied.
@@ -69,8 +71,9 @@ def split_off_acl(payload: bytes, bounds: Bounds) -> Generator[None, None, tuple
 
 
 def pack_in_steps(acl: Iterator[Any], count: int, bounds: Bounds) -> Generator[None, None, bytes]:
-    """``pack_acl`` for the next ``count`` entries, in steps. Returns b"" if the ACL is short or
-    invalid, or this feature level deduplicates ACL entries. The caller then uses ``pack_acl``."""
+    """Do the work of ``pack_acl`` in steps, on the next ``count`` entries of ``acl``. Returns b""
+    if the ACL is short or invalid, or if the cluster's feature level requires duplicate entries to
+    be removed. The caller must then fall back to ``pack_acl``."""
     if not bounds.acl_repeats or not ENTRIES_AT_ONCE < count <= bounds.acl_entries:
         return b""
     head = msgpack.Packer().pack_array_header

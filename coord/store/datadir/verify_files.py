@@ -1,10 +1,11 @@
-"""Verifies a log or a tree, as a separate process.
+"""Checks the LMDB file of a log or a tree for corruption. Runs as a separate process.
 
     python -m coord.store.datadir.verify_files log DIR
 
 It checks the page structure without LMDB, then opens the file read-only and checks every record. A
-log must have no gaps or lost commits, and a tree must match its digest. With ``--live``, for a file
-in use, a read transaction first pins the pages to be checked.
+log must have no gaps or lost commits, and a tree must match its state digest. ``--live`` is for a
+file that a server is using: a read transaction then keeps the pages from being reused during the
+check.
 
 Exit codes: 0 valid, 65 corrupt, 74 could not check, 78 newer format. Reasons go to standard error.
 """

@@ -1,8 +1,8 @@
 """The durable Raft log, with hard state, membership, compaction point and clean-shutdown marker.
 
-There is one writer, which commits all pending writes in one transaction, and the event loop reads.
-They share an immutable ``LogExtent`` that is replaced after each commit. Each read uses a new
-transaction so that no reader pins old pages.
+A single writer commits all pending writes in one transaction, while the event loop reads entries.
+The two share a ``LogExtent``, an immutable description of the log's index range and terms that is
+replaced after each commit. Each read uses a new transaction so that no reader pins old pages.
 
 The log starts after ``marker``, the index, term and membership of the last entry that was compacted
 or replaced by a snapshot. Compaction moves the marker immediately. The records below it are never
@@ -65,8 +65,8 @@ class LogWrite:
     """Compact the entries below this index. A verified snapshot must cover them. Call
     ``RaftNode.compacted`` before submitting the write, so that no read races with the deletion."""
     install: SnapshotMeta | None = None
-    """A snapshot to install. The same write must carry the ``shutdown_marker`` of the next tree
-    generation, so that a restart rebuilds the tree instead of opening the old one."""
+    """A snapshot to install. The same write must set ``shutdown_marker`` to a marker that names the
+    next tree generation, so that a restart rebuilds the tree instead of opening the old one."""
     shutdown_marker: CleanShutdownMarker | None = None
     settled: bool = False
     """Whether a committed membership now lists this server. If so, the write clears
@@ -86,9 +86,10 @@ class Begun:
         self.view = view
         """The log's extent once the transaction is durable."""
         self.sizes: list[tuple[Index, int]] = []
-        """(last index, bytes) of each record."""
+        """(last index, size in bytes) of each entry batch that the transaction stores."""
         self.checksum_before = checksum_before
-        """The previous commit checksum, which is restored if the commit fails."""
+        """The value of ``RaftLog._commit_checksum`` before this transaction, which is restored if
+        the commit fails."""
 
 
 class RaftLog:
@@ -154,10 +155,10 @@ class RaftLog:
             )
 
     def lost_since(self, applied: Index, term: Term) -> str:
-        """Describe the loss if the log lacks the entry that a valid tree has applied, or return "".
+        """Return an error message if the log lacks the tree's last applied entry, or else "".
 
         An entry is durable before it is applied. Unless it was compacted, its absence proves that
-        the log has lost durable entries.
+        the log has lost durable entries. The tree must be known to be valid.
         """
         view = self._view
         if applied < view.first or view.term(applied) == term:
@@ -229,7 +230,7 @@ class RaftLog:
 
     @property
     def env(self) -> Environment:
-        """The underlying environment, which the direct log writer needs."""
+        """The key-value store that holds the log. ``DirectLogWriter`` needs access to it."""
         return self._env
 
     @property
@@ -274,7 +275,8 @@ class RaftLog:
         return self._volume.bytes_after(index)
 
     def written_bytes(self) -> int:
-        """A counter of the entry bytes written. It only grows, and does not start at 0."""
+        """A running total of the bytes of entries written. It does not start at 0, so only the
+        difference between two readings is meaningful."""
         return self._volume.total
 
     def set_snapshot(self, meta: SnapshotMeta | None) -> None:

@@ -1,4 +1,5 @@
-"""Reads the record of an ended session without decoding its write results, which may take MiBs."""
+"""Decodes the stored record of an ended session. The record includes the results of the session's
+unacknowledged writes. These can be megabytes in size, so each is decoded only on demand."""
 
 from __future__ import annotations
 
@@ -9,7 +10,8 @@ from coord.store.tables.sessions import Result
 
 
 class PackedResults:
-    """The msgpack array of results from ``start`` to the end of a record."""
+    """An ended session's write results, still encoded as a msgpack array that extends from offset
+    ``start`` to the end of ``record``."""
 
     def __init__(self, record: bytes, start: int) -> None:
         self.size = len(record) - start

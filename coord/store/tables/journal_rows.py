@@ -1,7 +1,8 @@
 """Encodes journal rows, which record each entry's effect for history, watch replay and retries.
 
-Block b holds the rows of entries 64·b + 1 … 64·b + 64 in order. Entries other than commands, and
-commands without effect, have no row. Row layout:
+Rows are stored in *blocks*, each of which is one record of the journal table. Block b holds the
+rows of entries 64·b + 1 … 64·b + 64 in order. Entries other than commands, and commands without
+effect, have no row. Row layout:
 
     offset  bytes
     0       4     length of the row
@@ -15,10 +16,10 @@ commands without effect, have no row. Row layout:
     60      4     length of the extra part
     64            address of the session's client; extra: nothing, or msgpack [who, detail]; changes
 
-``detail`` is an error message, [message, codes] for a failed transaction, the opcodes as bytes for
-a successful one, or the reason for a session's end. More than 8 changes are stored in a separate
-record, so that extending the block does not rewrite them. A change holds the znode before and
-after:
+``who`` holds the client's identities. ``detail`` is an error message, [message, codes] for a failed
+transaction, the opcodes as bytes for a successful one, or the reason for a session's end. If an
+entry has more than 8 changes, they are all stored outside the block, so that adding a row to the
+block does not rewrite them. A change holds the znode's record before and after the write:
 
     0       1     kind (``ChangeKind``)
     1       8     previous revision in the history of the path, 0: none
@@ -43,13 +44,14 @@ from coord.store.tables.znode_record import STAT_AT, STAT_END, path_of, raw_path
 
 ROW: Final = struct.Struct(">IQ16sHiQQQBBI")
 ROW_HEAD: Final = struct.Struct(">I8s16sHiQQQBBI")
-"""``ROW`` with the index as 8 packed bytes."""
+"""The same layout as ``ROW``, for callers that have already packed the index into 8 bytes."""
 CHANGE: Final = struct.Struct(">BQII")
 CHANGE_HEAD: Final = struct.Struct(">B8sII")
-"""``CHANGE`` with the previous revision as 8 packed bytes."""
+"""The same layout as ``CHANGE``, for callers that have already packed the previous revision."""
 CHANGES_INLINE_MAX: Final = 8
 CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
-"""A larger change is stored in a separate record. Feature level 1 cannot produce one."""
+"""A change above this size is stored in a separate record instead of in its row. At feature level
+1, no change is that large."""
 ADDRESS_CHARS_MAX: Final = 63
 """The longest address whose UTF-8 length always fits the row's one-byte field."""
 
@@ -60,7 +62,9 @@ assert 1 << _SHIFT == JOURNAL_BLOCK_ENTRIES
 
 
 class ChangeRow(NamedTuple):
-    """One change to a znode. ``old`` and ``new`` are its records, with a placeholder checksum."""
+    """One change to a znode. ``old`` and ``new`` are the znode's records before and after it, or
+    None if the znode did not exist. The journal stores no checksums for these records, so each
+    starts with NO_CRC instead."""
 
     kind: int
     previous: int

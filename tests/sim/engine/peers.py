@@ -104,7 +104,8 @@ class SimTransport:
         return chance_ppm > 0 and self._network.stream.randrange(PPM) < chance_ppm
 
     def _send_later(self, to: Hello, batch: bytes) -> None:
-        """Send ``batch`` after a random delay, if a stream to that incarnation is open then."""
+        """Send ``batch`` after a random delay, unless by then there is no stream to the peer or the
+        peer's incarnation has changed."""
 
         def send() -> None:
             link = self._outgoing.get(int(to.node_id))
@@ -198,8 +199,8 @@ class SimTransport:
         if old is not None:
             old.end.close()
         self._incoming[int(hello.node_id)] = link
-        # Report the link later, so that this node sends no message before the hello that is
-        # returned below.
+        # Tell the handler about the link only after this call returns. The handler may send
+        # messages at once, and the peer must first get the hello that is returned below.
         self._process.call_soon(lambda: self._report_up(link))
         return replace(self.own, to=hello.node_id)
 

@@ -26,8 +26,8 @@ class Phase(IntEnum):
     """The handshake is in progress. Leads to ATTACHED, READ_ONLY or back to NEW."""
     ATTACHED = 2
     CLOSED = 3
-    """Nothing more is sent, except a notice with the reason for closing, or the events and replies
-    that still wait in ``EventQueues``."""
+    """No further request is served. The client may still be sent the reason for closing, or the
+    watch events and replies that are already queued in ``EventQueues``."""
     READ_ONLY = 4
     """The server has no quorum and serves only reads; the session is not attached."""
 
@@ -35,7 +35,7 @@ class Phase(IntEnum):
 class Pause(IntEnum):
     """Why a connection's requests are queued instead of served. Each reason is one bit.
 
-    A reason never applies twice at once, because a paused connection starts no new work.
+    A bit needs no counter, because a paused connection starts no work that would set it again.
     """
 
     RECONFIG = 1
@@ -49,14 +49,14 @@ class Pause(IntEnum):
     REPLAY = 16
     """A resumed watch stream is catching up."""
     JOB = 32
-    """A background job is serving a long request, or is serving requests that were queued so that
-    they would not block the event loop."""
+    """A background job is serving a long request, or is working through the connection's queued
+    requests a few at a time."""
     CLOSED = 128
     """The connection is closed, or a job will close it. Requests are dropped."""
     LOGIN = 256
     """A credential is being checked."""
     EVENTS = 512
-    """Many replies wait behind watch events that are not sent yet."""
+    """More than REPLY_BURST_BYTES of replies are held back until earlier watch events are sent."""
 
 
 InFlight = tuple[int, int, bytes, int]
@@ -75,7 +75,8 @@ class Waiting(NamedTuple):
 
 
 _NOTHING: Final[deque[Any]] = deque(maxlen=0)
-"""An empty deque takes 760 bytes: idle connections share one that cannot be filled."""
+"""The placeholder for a queue that a connection has not used yet. All connections share it, because
+even an empty deque takes 760 bytes."""
 _WEIGHED_ITEMS_MAX: Final = 2_000
 """A transaction or ACL with more items than this counts as WAITING_BYTES_MAX bytes, because
 measuring it would take too long."""
@@ -142,10 +143,10 @@ class Connection:
         self.client = ""
         self.phase = Phase.NEW
         self.is_leaving = False
-        """Whether the first queued request was a session close when ``silence`` was called. That
-        close is still proposed when the connection ends."""
+        """Whether the client's request to close its session was next in the queue when ``silence``
+        stopped serving requests. If so, that request is still proposed when the connection ends."""
         self.is_lost = False
-        """Whether the link has ended and the gateway has released the connection's resources."""
+        """Whether the socket has closed and the gateway has released the connection's resources."""
         self.session = NO_SESSION
         self.generation = 0
         self.timeout_ms = 0
@@ -158,23 +159,26 @@ class Connection:
         self._authorize: Callable[[Connection], None] | None = None
         """The callback that recomputes ``_identities_here``, or None if that is up to date."""
         self.is_confined = False
-        """Whether roles or ``needs_login`` may restrict the connection's access."""
+        """Whether more than ACLs may restrict the client's access: its user's roles, or a required
+        login that it has not made."""
         self.needs_login = False
         """Whether the client is anonymous although this server requires a login."""
         self.sasl = SaslState()
         self.next_seq = 1
-        """The sequence number of the next write. A write that is refused before it is proposed does
-        not advance it, so a native client's later writes are refused as out of order."""
+        """The sequence number that the next write must have. A write that is refused without being
+        proposed leaves this unchanged. A native client numbers its own writes, so those that it has
+        already sent after the refused one are then refused as out of order."""
         self.acked = 0
         """The client has received the results of all writes up to this sequence number."""
         self.in_flight: deque[InFlight] = _NOTHING
         """The proposed writes that are not answered yet, oldest first."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
-        """The commands that must precede a write in flight, by the write's sequence number (see
-        ``keep_lock_path``). They are resent whenever the write is."""
+        """Extra commands that are proposed ahead of a write in flight, and again whenever the write
+        is resent, by the write's sequence number. They come from ``keep_lock_path``, which makes
+        sure that a lock's parent znode exists for a 0.1.0 client."""
         self.owed: deque[tuple[int, int]] = _NOTHING
-        """(seq, bytes) of transaction results, which every server keeps until the client
-        acknowledges them."""
+        """(seq, size in bytes) of each transaction result that the client has not acknowledged.
+        Every server has to keep these results in case the client retries."""
         self.owed_bytes = 0
         self.waiting: deque[Waiting] = _NOTHING
         """The queued requests, oldest first."""
@@ -184,8 +188,8 @@ class Connection:
         self.paused = False
         """Whether reading from the socket is stopped."""
         self.unweighed = 0
-        """An upper estimate of the bytes in ``waiting``. ``weigh`` replaces it with a measurement
-        when it exceeds WAITING_BYTES_MAX."""
+        """An upper estimate of the bytes in ``waiting``. When the estimate exceeds
+        WAITING_BYTES_MAX, ``weigh`` replaces it with the measured size."""
         self.traffic = Traffic()
 
     def wrap_codec(self, wrapper: Codec) -> None:
@@ -240,8 +244,8 @@ class Connection:
         self.phase = Phase.ATTACHED
 
     def mark_lost(self) -> None:
-        """Record that the link has ended. ``mark_closed`` follows once the queued writes are
-        proposed."""
+        """Record that the socket has closed. The gateway then proposes the writes that are still
+        queued, and calls ``mark_closed``."""
         self.is_lost = True
 
     def mark_closed(self) -> None:
@@ -266,7 +270,8 @@ class Connection:
 
     @property
     def is_congested(self) -> bool:
-        """Whether the socket's send buffer, or the queue in front of it, is full."""
+        """Whether output is backed up, in the socket's send buffer or behind unsent watch
+        events."""
         return bool(self.pause_reasons & (int(Pause.CONGESTED) | int(Pause.EVENTS)))
 
     @property
@@ -282,8 +287,8 @@ class Connection:
 
     @property
     def identities_here(self) -> tuple[Identity, ...]:
-        """The proven identities, the address and the user's current grants. Reads are authorized
-        against these."""
+        """The identities against which this server authorizes reads: the proven ones, the client's
+        ``ip`` identity, and entries that encode the user's current roles and grants."""
         if self._authorize is not None:
             self._authorize(self)
         return self._identities_here
@@ -291,14 +296,15 @@ class Connection:
     def set_grants(
         self, who: tuple[Identity, ...], *, is_confined: bool, needs_login: bool
     ) -> None:
-        """Replace the grants. ``who`` holds the proven identities together with their grants."""
+        """Update ``identities_here``. ``who`` holds the proven identities and the entries that
+        encode the user's roles and grants."""
         self._identities_here = (*identities_of_address(self.address), *who)
         self._authorize, self.is_confined = None, is_confined
         self.needs_login = needs_login
 
     def outdate_grants(self, authorize: Callable[[Connection], None]) -> tuple[Identity, ...]:
-        """Mark the grants as outdated and return them. ``authorize`` is called before their next
-        use, and must call ``set_grants``."""
+        """Mark ``identities_here`` as outdated after a change to the accounts, and return its old
+        value. Its next use calls ``authorize``, which must call ``set_grants``."""
         self._authorize, self.is_confined = authorize, True
         return self._identities_here
 

@@ -1,7 +1,8 @@
 """Reads long child lists in steps, keeps them current, and shares them between connections.
 
-Applied changes are merged into the part of a list that has been read. A list is therefore always
-at the latest revision, and reading never starts over, however often the directory changes.
+Writes are applied between the steps. Their creates and deletes are merged into the part of the list
+that has been read so far. A list is therefore always at the latest revision, and reading never
+starts over, however often the znode's children change.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ fits if each has at most 480 bytes."""
 CHUNK_NAMES: Final = 128
 LISTINGS_KEPT: Final = 8
 LISTING_BYTES_KEPT: Final = 32 * MIB
-"""The memory limit for recently used lists. The newest list does not count towards it."""
+"""The memory limit for the cache of recently used child lists. The most recently used list does not
+count towards it."""
 _STR_BYTES: Final = 60
 """The memory overhead of each name."""
 _CREATED: Final = int(ChangeKind.CREATED)
@@ -62,8 +64,8 @@ class _Chunk:
         return self._native
 
     def changed(self) -> None:
-        """Discard the native encoding. It is rebuilt on demand, because the end of a session can
-        delete every name, one at a time."""
+        """Discard the native protocol's encoding of the names until it is next needed. Rebuilding
+        it after each change would be slow when the end of a session deletes every name in turn."""
         self._native = None
 
     def offset(self, at: int) -> int:
@@ -98,7 +100,7 @@ class Listing:
         return 3 * self.wire_bytes + _STR_BYTES * self.count
 
     def is_of(self, stat: bytes) -> bool:
-        """Whether this list is current for the znode with this packed Stat."""
+        """Whether this list is up to date, given the parent znode's current packed Stat."""
         found = Stat.unpack(stat)
         return (found.czxid, found.pzxid) == (self._czxid, self._pzxid)
 
@@ -123,7 +125,8 @@ class Listing:
             check_count(self.path, Stat.unpack(stat).num_children, self.count)
 
     def names(self, limit: int) -> list[str]:
-        """The first ``limit`` names, fewer if they are long."""
+        """The first ``limit`` names. The result ends early with the name that brings its size to
+        PAGE_BYTES_MAX."""
         names = chain.from_iterable(chunk.names for chunk in self._chunks)
         page = list(islice(names, limit))
         if self.wire_bytes > PAGE_BYTES_MAX:
@@ -132,8 +135,8 @@ class Listing:
         return page
 
     def packed(self) -> list[bytes | bytearray]:
-        """All names as a vector of ZooKeeper's protocol. ``update`` changes the buffers in
-        place."""
+        """All names, encoded as a vector of ZooKeeper's protocol. The buffers are not copies, so a
+        later ``update`` changes them."""
         return [INT.pack(self.count), *[chunk.packed for chunk in self._chunks]]
 
     def native(self) -> list[bytes]:
@@ -191,7 +194,7 @@ class Found:
 
 
 class Listings:
-    """The lists that requests are reading, and those used recently."""
+    """A cache of the child lists that requests are reading or have read recently."""
 
     def __init__(self) -> None:
         self._reader: TreeReader | None = None
@@ -204,13 +207,15 @@ class Listings:
         self._found: WeakSet[Found] = WeakSet()
 
     def follow(self, parent: str | None = None) -> Found:
-        """Return an empty set that is kept current for as long as the caller refers to it."""
+        """Return an empty ``Found``, to which ``update`` passes all applied changes for as long as
+        the caller holds a reference to it."""
         found = Found(parent)
         self._found.add(found)
         return found
 
     def current(self, reader: TreeReader, request: Children, stat: bytes) -> Listing:
-        """The shared list for a request. ``stat`` is the znode's current packed Stat."""
+        """Return the cached ``Listing`` for a request, or a new, unread one if no current one is
+        cached. ``stat`` is the znode's current packed Stat."""
         self._follow(reader)
         listing = self._live.get((request.path, request.after))
         if listing is None or not listing.is_of(stat):
