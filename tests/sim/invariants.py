@@ -149,7 +149,8 @@ class Invariants:
                 self.reached["digests compared"] += bool(member.store.machine.digests)
 
     def check(self, member: Member) -> None:
-        """Check a server's applied index and digest after one of its events."""
+        """Check a server's applied index and digest after the server has handled a simulator
+        event."""
         node = member.node
         if node is None or member.store is None:
             return

@@ -69,7 +69,7 @@ def test_a_change_must_be_what_was_asked_for(made):
 
 
 def test_a_change_happens_once(made):
-    """One request cannot account for two log entries, even if the second changes nothing."""
+    """The checker rejects two log entries for one request, even if the second changes nothing."""
     grant = {"action": "grant", "role": "staff", "path": "/a", "access": "write"}
     for _ in range(2):
         request = _change(made, b"role/staff", {"/a": ACCESS["write"]}, **grant)

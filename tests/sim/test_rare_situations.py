@@ -1,4 +1,4 @@
-"""One small plan for each situation that random plans rarely reach."""
+"""Runs a small, handwritten simulator plan for each situation that random plans rarely reach."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ SMALL: Final[dict[str, Any]] = {
     "fault_ms": 5_000,
 }
 CUT_OFF_MS: Final = 4_500
-"""How long a server stays isolated. In this time it notices that it has no quorum, and its clients
-see that too."""
+"""How long a server stays isolated: long enough for it and its clients to notice that it has no
+quorum."""
 ONE, ALL = 1, 0
-"""Values of ``pick`` with which an upgrade applies to the named server, or to all in turn."""
+"""Values of ``Fault.pick`` for an upgrade: ONE upgrades the named server, ALL each in turn."""
 PLANS: Final[dict[str, dict[str, Any]]] = {
     "read without a quorum": {
         "seed": 1,

@@ -1,10 +1,11 @@
-"""Lists the znodes of a subtree that changed after a revision, with their former and current
-states.
+"""Lists the znodes of a subtree that changed after a revision, for ``coord revert``.
 
-The result is paged. The server keeps no record of earlier pages, so a znode that changed several
-times can appear on several. Only its first appearance gives its former state as of the requested
-revision. Decoding a large journal row can take several requests, which may return empty pages. The
-listing ends only when ``next`` is None.
+Each znode is listed with its former and its current state. The result is paged. The server keeps no
+record of earlier pages, so a znode that changed several times can appear on several pages. Only its
+first appearance gives its state as of the requested revision.
+
+Decoding a large journal row can take several requests, which may return empty pages. The listing
+ends only when a page's ``next`` is None.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ JOURNAL_WORK_MAX: Final = 6 * MIB
 """The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Only
 unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
-"""The most changes of large entries that are decoded for one page."""
+"""The most changes that one page decodes from log entries with many or large changes."""
 LISTED_MAX: Final = 60
 """The most znodes on one page. It is low because finding a deleted znode's last ACL decodes a block
 of the journal."""
@@ -59,7 +60,8 @@ PAGE_BYTES: Final = 1 * MIB
 ACL_BYTES: Final = 8 * STEP_BYTES
 """The budget for decoding and checking the ACLs of one page, in bytes."""
 _LOADS_MAX: Final = 4
-"""The most ACL loads for one page: the root's ACL, and a znode's former, latest and parent ACL."""
+"""The most times that a page pauses to decode a long ACL. To list its first znode, a page needs the
+root's ACL, the znode's former and latest ACLs, and the ACL of its parent."""
 ANCESTORS_MAX: Final = 100
 """The most container and TTL ancestors of the subtree's root that a page reports."""
 DELETE_PAUSE_MS_MAX: Final = 30_000
@@ -72,9 +74,10 @@ delete."""
 def changed_since_in_steps(
     reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
 ) -> Generator[None, None, dict[str, Any]]:
-    """Like ``changed_since``, but yields to the event loop while loading the long ACLs that the
-    page's first znode needs. If the root was created after the requested revision, its container
-    and TTL ancestors are added to the page's ``parents``."""
+    """Like ``changed_since``, but yields to the event loop while decoding the long ACLs that the
+    page's first znode needs. If ``root`` was created after the requested revision, its container
+    and TTL ancestors are added to the page's ``parents``, because deleting ``root`` could leave
+    them empty and let them expire."""
     loads = 0
     while True:
         try:
@@ -95,9 +98,9 @@ def changed_since_in_steps(
 def _expiring_ancestors(
     reader: Callable[[], TreeReader], path: str, who: authorization.Who
 ) -> Generator[None, None, dict[str, dict[str, Any]]]:
-    """The readable containers and TTL znodes directly above ``path``. Their values and long ACLs
-    are left out to keep the reply quick to encode. ``coord revert`` does not need those, because it
-    does not write these znodes."""
+    """The ancestors of ``path``, from its parent upwards, as long as each is a readable container
+    or TTL znode. Their values and long ACLs are left out to keep the reply quick to encode. ``coord
+    revert`` does not need them, because it does not write these znodes."""
     found: dict[str, dict[str, Any]] = {}
     for _ in range(ANCESTORS_MAX):
         path = parent_of(path)
@@ -128,8 +131,9 @@ def changed_since(
     *,
     can_load: bool = False,
 ) -> dict[str, Any]:
-    """Return one page of changed znodes. Raises BadArgumentsError, CompactedError, NoAuthError, and
-    with ``can_load`` UnloadedAclError."""
+    """Return one page of changed znodes. Raises BadArgumentsError, CompactedError or NoAuthError.
+    If ``can_load`` is true, raises UnloadedAclError for a long ACL that the caller should decode in
+    steps before it calls again."""
     since, skip, until, time_ms = (
         _number(arguments, name) for name in ("since", "skip", "until", "time_ms")
     )
@@ -165,9 +169,10 @@ def changed_since(
 
 
 def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) -> dict[str, Any]:
-    """Follow consecutive deletes by one session in a subtree backwards from revision ``since``.
+    """Find where a recursive delete began, by searching backwards from revision ``since``.
 
-    ``first`` is the revision of the earliest such delete known so far. The result has its new value
+    A recursive delete is recognized as consecutive deletes in the subtree by one session. ``first``
+    is the revision of the earliest such delete known so far. The result holds the updated revision
     as ``first_delete``, and the ``since`` of the next page as ``next`` (0 if the search is over).
     """
     known = journal.row_at(first)
@@ -185,8 +190,8 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
         if known.log_ms - row.log_ms > DELETE_PAUSE_MS_MAX:
             break
         deletes = _only_deletes(journal, row, root)
-        # Also follow a delete by session 0 back to a client's deletes. Session 0 is the server,
-        # which deletes a container once it is empty.
+        # Continue to an earlier delete by the same session. Session 0 is the server, which deletes
+        # a container once it is empty, so its deletes may follow those of any client.
         if deletes and known.session in (row.session, 0):
             known = row
         elif deletes is False or (deletes and row.session):
@@ -261,8 +266,8 @@ class _Page:
     ) -> None:
         self.znodes: dict[str, dict[str, Any]] = {}
         self.parents: dict[str, dict[str, Any]] = {}
-        """The containers and TTL znodes that have gained a child since the requested revision.
-        Reverting that creation could leave them empty."""
+        """The containers and TTL znodes that have gained a child since the requested revision. If a
+        revert deletes that child, they may become empty and expire."""
         self.descendants_changed = False
         self.first_change = 0
         """The revision of this page's first change in the subtree."""
@@ -281,8 +286,9 @@ class _Page:
         self._acl_bytes = 0
 
     def _admit(self, packed: bytes | None) -> None:
-        """Count an ACL against the page's budget. Raises BudgetSpentError to end the page before an
-        ACL that takes too long, unless the page would then make no progress."""
+        """Count an ACL against the page's budget. Raises BudgetSpentError to end the page if
+        checking the ACL would take too long. A page that has not examined any znode yet is never
+        ended, so that it makes progress."""
         if packed is None or len(packed) <= UNPACED_BYTES_MAX:
             return
         if self._can_load and not self._examined and needs_steps(packed):
@@ -329,7 +335,8 @@ class _Page:
         if not self._is_readable(change):
             if not is_required:
                 return
-            # The error names a znode below the root only if the client could find it by listing.
+            # The error names a znode below the root only if the client could discover that name by
+            # listing children.
             is_named = len(path) <= len(self._root)
             with suppress(BudgetSpentError):
                 is_named |= bool(authorization.visible_paths(self._history, [path], self._who))
@@ -373,7 +380,8 @@ class _Page:
             self._admit(self._history.last_packed_acl(path))
         self._admit(old and packed_acl_of(old))
         self._admit(self._reader.packed_acl(parent_of(path)))
-        # The last ACL of a znode that was deleted later is in another entry, which may be large.
+        # If the znode was deleted after this change, its last ACL must be read from the journal row
+        # of the delete, which may be large.
         is_costly = change.new is not None and self._reader.stat(path) is None
         self._examined += _COSTLY if is_costly else 1
         return self._access.may_read(path, self._who) and (

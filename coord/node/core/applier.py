@@ -35,11 +35,11 @@ APPLY_ENTRIES_MAX: int = 4_096
 """Limits the entries that are applied as one batch. Not Final, because mypyc would inline the value
 and the simulator sets smaller ones."""
 APPLY_BYTES_MAX: Final = 64 * KIB
-"""Limits the size of the commands in a batch, because its results become visible in one
-uninterrupted step. A larger command is applied alone."""
+"""Limits the total size of the commands in a batch, because the batch's results are published in
+one step that blocks the event loop. A larger command is applied alone."""
 APPLY_CHANGES_MAX: Final = 1_000
-"""Limits the znode changes in a batch. One short command that ends a session can delete 10,000
-ephemeral znodes."""
+"""Limits the znode changes in a batch. The limit on bytes is not enough, because one short command
+that ends a session can delete 10,000 ephemeral znodes."""
 FLUSHED_BYTES_MAX: Final = 256 * KIB
 """With at most this many unflushed bytes, ``when_flushed`` calls its callback at once, and the
 callback flushes them itself. Flushing more in one go would delay the event loop."""
@@ -133,8 +133,8 @@ class Applier:
         self._reads.clear()
 
     def when_flushed(self, then: Callable[[], None]) -> None:
-        """Flush the applied changes in steps, and call ``then`` when the flush ends or fails. If
-        little is unflushed, call ``then`` at once, without flushing."""
+        """Flush the applied changes in steps, and call ``then`` when the flush ends or fails. If at
+        most FLUSHED_BYTES_MAX are unflushed, call ``then`` at once and leave the flush to it."""
         machine = self._store.machine
         if self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
             then()

@@ -7,9 +7,9 @@ incarnation as a joining learner, and Raft promotes it once it has caught up
 
 If the same incarnation advertises different addresses, only its addresses are updated.
 
-An observer is a learner that is never promoted automatically. An empty server that asks for this
-role in its hello (handshake message) is added without an operator's request, because it cannot
-affect the quorum.
+An observer is a learner that is never promoted automatically. A server that has never been a member
+can ask for this role in its hello (handshake message). It is added without an operator's request,
+because it cannot affect the quorum.
 """
 
 from __future__ import annotations
@@ -59,12 +59,14 @@ class MembershipManager:
         self._shown: dict[NodeId, Member] = {}
         """The incarnation and addresses that this server and each connected peer advertise."""
         self._observers: dict[NodeId, bool] = {}
-        """The peers that ask to be observers, and whether each has adopted a cluster id yet."""
+        """The peers that ask to be observers. The value is whether the peer has adopted a cluster
+        id, which it must do before it is added."""
         self._requests: list[tuple[MembershipChange, Callable[[CoordError | None], None]]] = []
         """Operators' changes whose outcome has not been reported yet."""
 
     def shown(self, node: NodeId, hello: dict[str, Any]) -> Member:
-        """Record what a server advertises in its hello, and return it as a learner."""
+        """Record the incarnation and addresses in a server's hello, and return them as a Member
+        with the role LEARNER."""
         member = self._shown[node] = Member(
             node,
             Incarnation(hello["incarnation"]),
@@ -263,8 +265,8 @@ class MembershipManager:
     def _placeholder(self, node: int, addresses: Addresses | None) -> Member:
         """The member for a server that has not started yet.
 
-        A wildcard address is refused below PUBLISHING_LEVEL, where a member with such an address
-        would leave /zookeeper/config empty.
+        A wildcard address is refused while the feature level is below PUBLISHING_LEVEL. At those
+        levels, a member with such an address would leave /zookeeper/config empty.
         """
         member = self._at_level(_awaited(node, addresses))
         if not member.election_port and not (can_dial(member.peer) and can_dial(member.client)):

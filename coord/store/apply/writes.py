@@ -1,7 +1,7 @@
-"""The apply loop for single writes: create, delete, set and set_acl.
+"""The loop that applies single writes: a create, delete, set or set_acl outside a transaction.
 
-This code runs once per write on every server. To keep it short, the loop stops at any other
-command, which is left to ``dispatch``, and errors are handled in separate functions.
+This code runs once per write on every server, so it is kept short. The loop stops at any other
+command and leaves it to the module ``dispatch``. Errors are handled in separate functions.
 """
 # ruff: noqa: PLR0915 (hot path: no helper calls)
 
@@ -75,7 +75,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
     payloads, first = entries.payloads, entries.first
     in_flight_max = ctx.limits.writes_in_flight
     has_accounts = tree.accounts.version > 0
-    # ``dispatch`` needs the first write to be applied even if STEP_ACL_BYTES is already exceeded.
+    # ``dispatch`` calls this function with a single write, which must be applied even if the ACL
+    # bytes processed so far already exceed STEP_ACL_BYTES.
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)
     stamp = applied_stamp = b""
     changes: list[bytes] = []
@@ -85,9 +86,9 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
         try:
             if payload[:_STAMP_BYTES] != stamp:
                 # Long transactions and account edits are left to ``dispatch``, which decodes them
-                # in steps. To save time, the loop looks for them only when the timestamps change.
-                # One that it misses is decoded here and again by ``dispatch``, with the same
-                # result.
+                # in steps. To save time, the loop tests for them only if an entry's timestamps
+                # differ from the previous entry's. A long command that skips the test is decoded
+                # here and then again by ``dispatch``, which is slower but still correct.
                 if len(payload) > LONG_COMMAND_BYTES and has_list(payload):
                     return at
                 stamp = payload[:_STAMP_BYTES]

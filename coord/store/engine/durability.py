@@ -33,7 +33,8 @@ def sync_all(fd: int) -> None:
         try:
             fcntl.fcntl(fd, full_sync)
         except OSError as error:
-            # After an I/O error, a second attempt could report success for lost data.
+            # Fall back to fsync only if F_FULLFSYNC is unsupported. After an I/O error, fsync could
+            # report success although data was lost.
             if error.errno not in _UNSUPPORTED:
                 raise
         else:
@@ -68,7 +69,8 @@ def drop_cache(file: Path) -> None:
 
 
 def _pause_after(began_s: float) -> None:
-    """Leave the disk idle after a step of background work, unless the step did not use it."""
+    """Sleep after a step of background work, to leave the disk free for log commits. A very quick
+    step is assumed not to have used the disk, and gets no pause."""
     pause_s = _PAUSE_FACTOR * (time.monotonic() - began_s)
     if pause_s >= _PAUSE_S_MIN:
         time.sleep(min(pause_s, _PAUSE_S_MAX))
@@ -93,7 +95,8 @@ def release_gradually(fd: int) -> None:
 
 
 def _is_only_descriptor(fd: int) -> bool:
-    """Linux grants a write lease only if no other descriptor or mapping refers to the file."""
+    """Whether ``fd`` is the only descriptor or mapping of its file. The test is to request a write
+    lease, which Linux grants only in that case. Always False on other systems."""
     lease = getattr(fcntl, "F_SETLEASE", None)
     if lease is None:
         return False

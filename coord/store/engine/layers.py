@@ -1,4 +1,4 @@
-"""Merges in-memory changes over the records of a key-value engine."""
+"""Lets scans of a key-value engine see a layer: a dict of changes that are only in memory."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ Layer = dict[bytes, bytes | None]
 
 
 class SortedLayer:
-    """A layer with range lookups that add no cost to writes.
+    """Finds the keys of a layer that are in a range, without slowing down writes to the layer.
 
-    A dict keeps insertion order, so the keys added since the last lookup are at its end. The next
-    lookup merges them into the sorted list.
+    The keys are sorted only when a lookup needs them. A dict keeps insertion order, so the keys
+    added since the last lookup are at its end. The next lookup merges them into the sorted list
+    ``_keys``.
 
     Invariant: ``_keys`` holds, in sorted order, the keys that existed at the last lookup. A caller
     that removes keys from ``records`` must call ``forget``.

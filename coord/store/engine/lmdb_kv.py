@@ -1,9 +1,10 @@
-"""The key-value engine on LMDB.
+"""Implements the store's key-value interface (``kv``) with LMDB.
 
-Transactions expose py-lmdb's C methods as attributes, so a ``get`` is one C call. An environment is
-created in a temporary directory and renamed, because LMDB syncs neither its first two pages nor the
-directory. A crash could otherwise leave an invalid file, or an empty one that LMDB would silently
-initialise again.
+Transactions expose py-lmdb's C methods as attributes, so a ``get`` is one C call.
+
+An environment (LMDB's term for a database) is created in a temporary directory and then renamed,
+because LMDB syncs neither a new file's first two pages nor its directory. A crash could otherwise
+leave an invalid file, or an empty one that LMDB would silently initialise again.
 
 LMDB's locks do not survive a fork. While an environment is open, a child process must execute a new
 program instead of continuing as a copy of its parent.
@@ -56,7 +57,7 @@ API, but are treated as corruption."""
 
 
 class LmdbReadTxn:
-    """A reader. ``get`` is py-lmdb's bound C method."""
+    """A read transaction. ``get`` is py-lmdb's C method itself, which saves a Python call."""
 
     __slots__ = ("_guard", "_name", "_txn", "get")
 
@@ -128,8 +129,8 @@ class LmdbReadTxn:
         self._txn.abort()
 
     def renew(self, env: lmdb.Environment) -> None:
-        """Release the pinned state and pin the newest one. This is cheap, because py-lmdb reuses
-        aborted readers."""
+        """Restart the transaction, so that it sees the latest commit. This is cheap, because
+        py-lmdb reuses aborted read transactions."""
         self.close()
         self._txn = env.begin()
         self.get = self._txn.get
@@ -157,7 +158,7 @@ def _out_of_order(name: str, before: bytes, after: bytes) -> CorruptionError:
 
 
 class LmdbWriteTxn(LmdbReadTxn):
-    """The writer. ``put`` and ``delete`` are py-lmdb's bound C methods."""
+    """A write transaction. ``put`` and ``delete`` are py-lmdb's C methods, like ``get``."""
 
     __slots__ = ("_env", "delete", "put")
 
@@ -210,7 +211,8 @@ class LmdbEnvironment:
         self.guard = FreezeGuard(None if self._readonly else file.parent)
 
     def expect_commit(self, size: int) -> None:
-        """Announce that the next commit writes about ``size`` bytes of whole pages."""
+        """Announce that the next commit writes about ``size`` bytes, so that ``Writeback`` can
+        decide when to start writing them to disk."""
         if self.writeback is not None:
             self.writeback.expected_bytes = size
 
@@ -467,8 +469,9 @@ def damage_of(error: BaseException) -> CorruptionError | None:
 
 
 def open_image(file: Path) -> LmdbEnvironment:
-    """Open a snapshot's image read-only and without a lock file. The caller must check its page
-    structure first, because LMDB can abort on a corrupt file. Raises CorruptionError."""
+    """Open the LMDB file of a snapshot, read-only and without a lock file. The caller must check
+    the file's page structure first, because LMDB can abort the process on a corrupt file. Raises
+    CorruptionError."""
     try:
         env = _open(file, sync=True, readonly=True, map_bytes=MAP_BYTES, lock=False, subdir=False)
     except lmdb.Error as error:

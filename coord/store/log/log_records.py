@@ -1,8 +1,8 @@
-"""Encodes the records of the log environment: entry batches and the metadata in ``meta``.
+"""Encodes the records in the Raft log's LMDB file: entry batches, and metadata (table ``meta``).
 
-A batch is one record. Its key is the first index (u64, big-endian) and its value is
-``crc32 ‖ term ‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read
-checks this CRC. It covers the key too, to detect data read from the wrong location.
+A batch is one record. Its key is the first index (u64, big-endian) and its value is ``crc32 ‖ term
+‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read checks this CRC.
+It covers the key too, to detect data read from the wrong location.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def index_of(key: bytes) -> Index:
 
 
 def encode_slice(entries: LogSlice) -> tuple[bytes, bytes]:
-    """The key and value of an entry batch. This hot path packs and checksums once per batch."""
+    """Return the key and value of the record that stores an entry batch."""
     key = key_of(entries.first)
     body = _HEAD.pack(entries.term, entries.kind, len(entries.payloads)) + _pack(entries.payloads)
     return key, _CRC.pack(crc32(body, crc32(key))) + body
@@ -124,11 +124,12 @@ class CleanShutdownMarker(NamedTuple):
 
     clean: bool = True
     boot_id: str = ""
-    """The boot id under which the tree was last written, or "" if it could not be read."""
+    """The operating system's boot id when the tree was last written. Empty if the id could not be
+    read."""
     device: int = 0
     inode: int = 0
-    """With ``device``, identifies the tree's data file. Both are 0 while the generation is being
-    built, and after the tree was marked for a rebuild."""
+    """With ``device``, identifies the tree's data file. Both are 0 while a new tree is being built,
+    and after the tree was marked for a rebuild."""
     generation: int = 0
     """The number in the name of the tree's directory, or 0 if there has never been a tree."""
 

@@ -1,7 +1,10 @@
-"""Writes the journal: one record per aligned block of 64 entries, regardless of batch boundaries.
+"""Writes the journal, the table that stores the result and the changes of each log entry as a row.
+
+The rows of 64 consecutive indexes form a block, which is stored as one record. Block boundaries
+depend only on the index, not on how entries were batched.
 
 Rows are appended to the block and to its running checksum. The last, incomplete block stays in
-memory in pieces, because joining them for each batch would copy about 15 KB per single write.
+memory in pieces, because joining them after each batch would copy about 15 KB even for one write.
 ``JournalTail.record`` joins them on demand.
 """
 
@@ -24,8 +27,8 @@ from coord.store.tables.journal_rows import (
 from coord.store.tables.schema import CRC_BYTES, U64, seal
 
 SPILL_BYTES: Final = 1 << 20
-"""From feature level 2, an entry's changes are split into several records above this size. The
-value affects the stored records, so it must not change."""
+"""From feature level 2, an entry's changes are split into several records if their total size
+exceeds this. The value affects the stored records, so it must not change."""
 _SPILLS_MAX: Final = 250
 """The most records for one entry's changes. The row stores their number in one byte."""
 _HEAD_BYTES: Final = U64.size + CRC_BYTES
@@ -35,7 +38,7 @@ _new: Final = tuple.__new__
 
 
 class JournalTail(NamedTuple):
-    """The incomplete block that receives the next row. It has no record while it has no parts."""
+    """The journal's last, incomplete block, to which the next row is appended."""
 
     block: int
     parts: tuple[bytes, ...]
@@ -83,8 +86,8 @@ class JournalWriter:
         return 1, b""
 
     def spill_in_steps(self, index: int, changes: list[bytes]) -> Generator[None, None, int]:
-        """Store an entry's changes in several records, one per step. Returns their number.
-        Each change is emptied once it is stored, so that its memory is reused."""
+        """Store an entry's changes in several records, one per step, and return the number of
+        records. Each stored item of ``changes`` is replaced with empty bytes to free its memory."""
         wanted = max(SPILL_BYTES, sum(map(len, changes)) // _SPILLS_MAX + 1)
         number = start = size = 0
         for end, change in enumerate(changes, 1):

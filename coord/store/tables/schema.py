@@ -1,10 +1,10 @@
-"""Defines the tables of the tree environment, their keys and their record checksums.
+"""Defines the tables in the tree's LMDB file (environment), their keys and their record checksums.
 
 The layout of each table is listed in ``docs/internals/storage.md``.
 
-Every record starts with the CRC-32 of key ‖ rest, which is checked on each read. The digest covers
-all tables except ``meta``, where it is stored. Records depend only on the log: servers at the same
-applied index hold the same bytes.
+Every record starts with a CRC-32 of its key and its remaining bytes, which is checked on each read.
+The state digest covers all tables except ``meta``, where the digest itself is stored. Records
+depend only on the log: servers at the same applied index hold the same bytes.
 
 Integers in keys are big-endian, so that keys sort numerically.
 """
@@ -25,9 +25,9 @@ from coord.store.engine.kv import Environment, Table
 FORMAT_VERSION: Final = 1
 """The version of the tree environment's layout."""
 NEWEST_FORMAT: Final = 3
-"""The highest ``State.format`` that this release opens. A tree's format rises with the feature
-level even though its layout stays the same, because the format is the only number that an older
-release checks when it opens a tree."""
+"""The highest ``State.format`` that this release opens. A tree's format number rises with the
+feature level, even if the layout stays the same. This keeps older releases from opening the tree,
+because the format is the only number that they check."""
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)
@@ -39,8 +39,9 @@ _BLOB: Final = struct.Struct(">QH")
 
 HASH_BYTES: Final = 16
 _LONG_NAME_KEPT: Final = 470
-"""The bytes of a long name that its key keeps. With the hash appended, the result is longer than
-any short name, so the two cannot collide, and still fits in a tombstone's key."""
+"""How many leading bytes of a long name its key keeps, followed by the name's hash. Together they
+are longer than any name that is stored whole, so the two kinds of key cannot collide. They are
+still short enough for a tombstone's key."""
 TOMBSTONE_NODE: Final = b"n"
 TOMBSTONE_BLOB: Final = b"b"
 
@@ -97,7 +98,8 @@ def resealed(key: bytes, record: bytes) -> bytes:
 
 def unseal(table: str, key: bytes, record: bytes) -> bytes:
     """The body of a record. Raises CorruptionError if the checksum does not match."""
-    # A value can be as large as 16 MiB, so this one copy serves both the check and the result.
+    # A value can be as large as 16 MiB, so the body is copied only once, both to check it and to
+    # return it.
     body = record[CRC_BYTES:]
     if not record.startswith(_CRC.pack(crc32(body, crc32(key)))):
         verify(table, key, record)
@@ -125,7 +127,9 @@ def missing(table: str, key: bytes, what: str) -> CorruptionError:
 
 
 class PathKeys:
-    """Computes znode keys. It caches the hashes of parent paths, since most requests share a few.
+    """Computes a znode's key: the hash of its parent's path, followed by its name.
+
+    The hashes are cached, because most requests involve the same few parents.
 
     Invariant: the cache holds at most 65,536 parents, none of them long. It is emptied when full.
     """
@@ -155,8 +159,8 @@ class PathKeys:
 
 
 def name_key(name: bytes) -> bytes:
-    """The part of a key after the parent's hash. Children are listed in this order, which is that
-    of their names unless a long name shares its first 470 bytes with another."""
+    """The part of a znode's key that encodes its name. Children are listed in key order. That is
+    also the order of their names, except among long names with the same first 470 bytes."""
     if len(name) <= SHORT_NAME_BYTES_MAX:
         return name
     return name[:_LONG_NAME_KEPT] + _hash(name)
@@ -200,5 +204,6 @@ def successor(prefix: bytes) -> bytes | None:
 
 
 def blob_key(revision: int, ordinal: int) -> bytes:
-    """The key of a blob: the revision that wrote it, and its number among that entry's blobs."""
+    """The key of a blob, a large value that is stored apart from its znode. It consists of the
+    revision that wrote the blob, and the blob's number within that revision."""
     return _BLOB.pack(revision, ordinal)

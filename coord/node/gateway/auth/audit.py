@@ -1,11 +1,11 @@
 """Turns requests and their results into audit records: who, from where, what, allowed or denied.
 
-Every reply passes through its connection's codec, so an audited connection gets a codec that
-records results. No request handler can forget to audit, and the handlers do no extra work if
+Every reply is encoded by its connection's codec, so auditing wraps that codec in one that also
+records the result. No request handler can forget to audit, and the handlers do no extra work if
 auditing is off.
 
-Records are built from an allowlist of request fields. Values, credentials and error messages, which
-may quote either, are never read.
+Records are built from an allowlist of request fields. They never include znode values or
+credentials, nor error messages, which may quote a value or a credential.
 """
 
 from __future__ import annotations
@@ -47,13 +47,14 @@ _ADMIN_READS: Final = frozenset({
     rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS,
     rq.DIAGNOSTICS, rq.ACTIVITY, rq.USAGE, rq.SEARCH,
 })  # fmt: skip
-"""The administrative calls that are audited like reads. Any other is always recorded."""
+"""The administrative calls that count as reads. They are recorded only if they are denied or
+``Audit.reads`` is set."""
 _ADMIN_ARGUMENTS: Final = frozenset({
     "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",
     "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "through", "to",
     "ttl_ms",
 })  # fmt: skip
-"""The arguments of administrative calls that may be recorded."""
+"""The arguments that the record of an administrative call includes. Others may hold secrets."""
 _TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
 _FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")
 _OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
@@ -72,7 +73,7 @@ class Sink(Protocol):
 
 
 class Audit:
-    """The audit log of one server. ``reads``: also record the reads that were allowed."""
+    """The audit log of one server. Allowed reads are recorded only if ``reads`` is true."""
 
     def __init__(self, sink: Sink, *, reads: bool) -> None:
         self.sink = sink
@@ -129,13 +130,15 @@ class Audit:
 
 
 def clip(text: str) -> str:
-    """Shorten a client's text, and mask any token that was given in place of a name or an id."""
+    """Shorten text that a client sent, and mask the secret part of any access token in it. A client
+    may send a token by mistake in place of a name or an id."""
     return _TOKEN.sub(r"\1***", text[:TEXT_CHARS_MAX])
 
 
 def who(identities: Iterable[Identity]) -> list[str]:
     """Return ``scheme:name`` for each identity, without password hashes."""
-    # The "name" of a digest credential without a colon is the whole credential.
+    # A digest identity is ``user:hash``. If the credential had no colon, ``user`` is the whole
+    # credential and may be a password, so it is left out.
     safe = [
         (scheme, "" if scheme == "digest" and is_digest_of(name.partition(":")[0], name) else name)
         for scheme, name in identities
@@ -234,12 +237,12 @@ class _AuditedCodec:
     """A connection's codec that reports each reply to the audit log."""
 
     is_zookeeper: ClassVar[bool] = False
-    """Not used. ``Connection.is_zookeeper`` holds the value of the wrapped codec."""
+    """Present only to satisfy the ``Codec`` protocol. Callers read ``Connection.is_zookeeper``."""
 
     def __init__(self, audit: Audit, conn: Connection) -> None:
         self.pending: dict[int, deque[Any]] = {}
-        """Unanswered requests by xid. A ZooKeeper client may reuse an xid, and replies come in
-        order."""
+        """Unanswered requests by xid, oldest first. A ZooKeeper client may use one xid for several
+        requests, which are then answered in order."""
         self.inner: Codec = conn.codec
         self._audit = audit
         self._conn = conn

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
 READS_AT_ONCE: Final = 200
 BYTES_AT_ONCE: Final = 64 * KIB
-"""A multiRead pauses after this many reads or bytes. One that ends sooner is served on arrival."""
+"""A multiRead yields to the event loop after READS_AT_ONCE reads or this many bytes of results. A
+smaller one is answered immediately."""
 _RESULT_BYTES: Final = 100
 """The estimated size of a result in the reply, apart from its value or names."""
 
@@ -48,7 +49,7 @@ class MultiReads:
         self._queue = JobQueue(context.scheduler)
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
-        """Reply now, or from a job."""
+        """Reply immediately if the request takes one step, and otherwise queue a job for it."""
         if self._jobs.step(conn, xid, self._steps(self._tree.reader, conn, xid, request)):
             # The live tree may change before the next step, so the job starts over on a pinned
             # tree.

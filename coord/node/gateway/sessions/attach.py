@@ -1,6 +1,6 @@
-"""Opens sessions and attaches them to this server's connections.
+"""Serves client handshakes, which open a session or attach an existing one to a new connection.
 
-Both are log entries, so all servers agree on the newest attach.
+Each open and each attach is a log entry, so all servers agree on a session's latest attach.
 
 A client must never see an older state than it has seen before. If its last revision is ahead of
 this server's applied index, the handshake waits for a bounded time and then fails, and the client
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 CATCH_UP_MS_MAX: Final = 2_000
 HANDSHAKE_MS_MAX: Final = 10_000
 REVIEWED_AT_ONCE: Final = 128
-"""The most waiting or overdue handshakes that one call examines."""
+"""The most handshakes that one pass of ``review_behind`` or ``tick`` examines."""
 
 
 class _Pending(NamedTuple):
@@ -110,9 +110,10 @@ class Attachments:
         self._opening = 0
         """The number of pending handshakes that open a session."""
         self._spent: dict[bytes, int] = {}
-        """When each handshake that opens a session was completed or abandoned, by secret hash,
-        oldest first. The handshake's command may have been sent more than once. ``_opened`` closes
-        any session that such a command opens later."""
+        """The times at which handshakes that open a session were completed or abandoned, oldest
+        first. The key is the hash of the session's secret. Such a handshake's command may still be
+        applied later, for example because it was sent twice. That opens a session which no client
+        uses, and ``_opened`` closes it."""
         self._behind: dict[Connection, _Behind] = {}
 
     def connect(self, conn: Connection, xid: int, request: Connect) -> None:
@@ -153,9 +154,9 @@ class Attachments:
     def _revision_needed(self, request: Connect) -> int:
         """Return the revision that this server must apply before it can answer a handshake.
 
-        A session's id is the index of the entry that opened it, so a session may be unknown only
-        because this server has not applied that entry yet. The id of a known session is ignored,
-        because that of a session imported from ZooKeeper is not an index.
+        A session's id is the index of the entry that opened it. If the session is unknown here,
+        this server may just be lagging, so it must first apply that index. If the session is known,
+        its id is ignored, because the id of a session imported from ZooKeeper is not an index.
         """
         is_known = self._store.machine.sessions.get(request.session_id) is not None
         return max(request.last_revision, 0 if is_known else request.session_id)
@@ -262,7 +263,8 @@ class Attachments:
             self._replies.end_many(self._by_session.values(), "expired", text)
 
     def _ended(self, applied: Applied) -> None:
-        """Notify the client of an ended session, in the reply to its close or in a notice."""
+        """Tell a client that its session has ended, by replying to its close request or by sending
+        a notice."""
         if applied.code == OK and self._liveness.is_cut_off:
             self._liveness.close_read_only(applied.session)
         conn = self._by_session.get(applied.session)
@@ -429,8 +431,8 @@ class Attachments:
     def lost(self, conn: Connection) -> None:
         """Forget the handshake of a closed connection.
 
-        This must not scan all handshakes, because thousands of clients reconnect repeatedly while
-        there is no quorum.
+        The handshake is looked up by connection. A scan of all handshakes would be too slow when
+        there is no quorum and thousands of clients keep reconnecting.
         """
         self._behind.pop(conn, None)
         if conn in self._keys:

@@ -1,8 +1,9 @@
-"""Builds the listing that opens a watch stream, in steps, and shares it between equal requests.
+"""Builds the listing of a subtree that a client can request at the start of a watch stream.
 
-The listing yields to the event loop between steps. If it needs more than one, it reads a pinned
-tree, which is a view that stays at one revision. If the subtree changes meanwhile, the stream
-replays those changes from history.
+Requests with the same path and options can share one listing. A listing is built in steps and
+yields to the event loop between them. If it needs more than one step, it reads a pinned tree, which
+is a view that stays at one revision. If the subtree changes meanwhile, the stream replays those
+changes from history.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ LIST_BYTES_MAX: Final = 1 * MIB
 ENTRIES_AT_ONCE: Final = 400
 SHARED_ACL_ENTRIES_MAX: Final = 4
 PINNED_MAX: Final = 4
-"""The limit on listings in progress. A request that needs one more first helps to finish the oldest
-listing."""
+"""The most listings in progress, each of which pins a tree. At this limit, a request advances the
+oldest listing to its end before it starts a new one."""
 KEPT_MAX: Final = 8
 _SYSTEM: Final = "/zookeeper"
 
 
 class Subtree:
-    """The znodes of one request that ``who`` may read, at ``revision``."""
+    """The listing for one request: the znodes that ``who`` may read, as of ``revision``."""
 
     def __init__(self, reader: TreeReader, request: ListWatch, who: Who) -> None:
         self.revision = reader.revision
@@ -56,8 +57,9 @@ class Subtree:
         self._who = who
         self._acls: list[tuple[Acl, ...]] = []
         self._entered: dict[str, bool] = {}
-        """Cached read permissions by path. Every page checks the ancestors of its cursor again, and
-        their ACLs can be long."""
+        """Whether the client may read each path. The tree is read in pages, and each page checks
+        the ancestors of its first znode again. Their ACLs can be long, so the results are
+        cached."""
         self._is_private = False
         """Whether the listing cannot be shared with other identities, because it omits unreadable
         znodes or has ACLs that are too long to check again."""
@@ -143,7 +145,8 @@ class Subtree:
             found = self._reader.get(path)
             assert found is not None, "the znode was listed at this revision"
             self.entries[at] = (path, found[0], stat)
-            # Reading the value has also read the znode's ACL. ``load_acl`` yields if that is long.
+            # Reading the value has also read the znode's ACL, which takes time if the ACL is long.
+            # ``load_acl`` is called to count that time and to yield when necessary.
             if self._reader.is_restricted:
                 yield from self._reader.load_acl(path)
 
@@ -202,7 +205,8 @@ class Subtrees:
         return found
 
     def update(self, changes: Sequence[Change]) -> None:
-        """Must be called for every applied batch."""
+        """Mark the listings that ``changes`` make outdated. Must be called for every applied
+        batch."""
         if self._reader is not None:
             for listing in self._live:
                 listing.update(changes)
