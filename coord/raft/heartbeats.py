@@ -66,7 +66,8 @@ def _tell_what_is_durable(raft: Raft, progress: Progress, known: Index) -> bool:
 
     A follower that forms a majority with the leader then commits a round trip earlier
     (``follower.count_with_leader``). The report is sent only when the leader's whole log is durable
-    and has been sent. Under load, the next entries follow at once and carry the commit index.
+    and has been sent. Under load the report is not needed, because the next entries follow at once
+    and carry the commit index.
     """
     log = raft.log
     durable = log.stable

@@ -230,7 +230,8 @@ class ReadRequest(Message):
 
 @dataclass(slots=True)
 class ReadResponse(Message):
-    """The read index for the batch ``context``. Only a leader sets ``accepted``."""
+    """The answer to the ReadRequest with the same ``context``. ``index`` is the read index. It is
+    valid only if ``accepted`` is true, which it never is from a server that is not the leader."""
 
     context: int
     index: Index

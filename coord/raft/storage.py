@@ -8,17 +8,18 @@ from coord.raft.types import HardState, Index, LogSlice, Membership, SnapshotMet
 
 
 class Storage(Protocol):
-    """Synchronous reads of the durable log. Writes go through ``Ready``.
+    """Synchronous reads of the durable log. Raft requests writes by returning them in a ``Ready``.
 
-    Indexes below ``first_index`` are compacted. All reads see every write reported by
-    ``persisted``; they may or may not see later ones.
+    Indexes below ``first_index`` are compacted. Reads see every write that has been reported as
+    durable with ``RaftNode.persisted``. They may or may not see later writes.
     """
 
     def initial_state(self) -> tuple[HardState, Membership, SnapshotMeta | None]:
         """The hard state, the newest appended membership, and the compaction marker.
 
-        The marker gives the index and term of the entry before the first, and a committed
-        configuration: the one in force at that entry, or a later one. Its other fields are unused.
+        The marker gives the index and term of the entry that precedes ``first_index``. It also has
+        a committed configuration, which is the one in force at that entry or a later one. The
+        marker's other fields are unused.
         """
         ...
 

@@ -147,9 +147,9 @@ class MemberStore:
         return self.space.writes_allowed()
 
     def size_write_buffer(self) -> None:
-        """Shrink the buffer for the tree's unflushed changes while disk space is short. A flush
-        needs free pages in addition to those it replaces, so larger flushes grow the tree's file
-        permanently."""
+        """Shrink the buffer for the tree's unflushed changes while disk space is short. LMDB writes
+        changed pages to new locations before it frees the old ones, so a large flush can grow the
+        tree's file, which never shrinks."""
         fitting = max(MIB, self.space.headroom_bytes // _HEADROOM_PER_BUFFER_BYTE)
         self.tree.buffer_bytes = min(self._write_buffer_bytes, fitting)
 

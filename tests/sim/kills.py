@@ -1,8 +1,8 @@
 """Kills servers at named points in their work instead of at random times.
 
-The harness reports these points from the log writer and from wrappers around the state machine,
-client connections and the completion of background work. At a point, the process stops immediately,
-as after ``kill -9`` or a power loss.
+The points are listed in POINTS. The simulated log writer, and wrappers around the state machine,
+client connections and background work, call ``Member.points`` when a server reaches one. If it is
+the chosen point, the process stops immediately, as after ``kill -9`` or a power loss.
 """
 
 from __future__ import annotations

@@ -50,7 +50,8 @@ logging.getLogger("coord.node").addHandler(logging.NullHandler())
 
 OWN_MESSAGES: Final = frozenset(PEER_TYPES.values())
 _NAMES: Final[dict[type, str]] = {NewerFormatError: "entries-are-known-to-every-member"}
-"""The invariant to report when a server with a healthy disk fails with one of these errors."""
+"""The name of the invariant that is violated if a server with a healthy disk fails with this type
+of error. Other types are reported as ``healthy-nodes-start`` or ``healthy-nodes-stay``."""
 POST_MS_MAX: Final = 20
 """The maximum delay before background work, such as a snapshot, reports its completion."""
 
@@ -78,10 +79,11 @@ class Member:
         self.writer: SimLogWriter | None = None
         self.points: Points = lambda _name: None
         self.given: Callable[[list[LogSlice]], list[LogSlice]] = lambda slices: slices
-        """Filters committed entries before they are applied. ``test_controls`` corrupts them."""
+        """A hook that can alter committed entries before they are applied. ``test_controls`` uses
+        it to corrupt them, to show that the checkers notice."""
         self.lives = 0
         self.version = cluster.plan.level
-        """The feature level of the version installed on the machine."""
+        """The highest feature level that the coord version installed on this machine supports."""
         self.digest: LiveDigest
         """The simulator's own computation of the state digest, for the state machine that
         ``watch_machine`` wrapped last."""
@@ -99,8 +101,8 @@ class Member:
         self._view: DurableView | None = None
         """The durable log, read through the running store or else from the disk image."""
         self._lost: dict[Key, DurableView] = {}
-        """The logs of wiped data directories, whose acknowledgements may still count in a quorum.
-        """
+        """The logs of wiped data directories. The checker still needs them, because an
+        acknowledgement sent before the wipe may count towards a quorum."""
         self.process.on_death.append(self._died)
 
     @property
@@ -123,7 +125,8 @@ class Member:
         return self.store is not None and self.store.log.last_index() >= last
 
     def voters(self) -> frozenset[Key]:
-        """Return the voters that this server knows, or none if it is down or in a joint change."""
+        """Return the voters in this server's membership. The set is empty if the server is down or
+        the membership is a joint configuration."""
         if self.node is None or self.node.raft.membership.is_joint:
             return frozenset()
         return frozenset((m.id, m.incarnation) for m in self.node.raft.membership.voters)
@@ -190,7 +193,8 @@ class Member:
         )
         try:
             store = self.store = open_memory_store(self.disk, options)
-        except (CorruptionError, NewerFormatError) as error:  # No fault corrupts stored data.
+        except (CorruptionError, NewerFormatError) as error:
+            # No simulated fault corrupts stored data, so this error reveals a bug in the server.
             name = _NAMES.get(type(error), "healthy-nodes-start")
             raise InvariantViolation(name, f"node {self.id}: {error}") from error
         self._key, self._view = (store.node_id, store.incarnation), DurableView(store.log)

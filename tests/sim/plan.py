@@ -49,15 +49,17 @@ FAULTS: Final = tuple(kind for kinds in CLASSES.values() for kind in kinds)
 DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 """Kinds for targeted tests. They are not in FAULTS, so adding one does not change a seed's plan."""
 MORE_FAULTS: Final = ("tree-lost", "count")
-"""Kinds that ``drawing`` adds to some plans, from a separate random stream."""
+"""Kinds of fault that ``drawing`` adds to some plans. They are drawn from a separate random stream,
+so that they do not alter a seed's choices from FAULTS."""
 LEVEL_2_FAULTS: Final = ("accounts", "drop-history")
 """Kinds of fault that exercise the features of level 2. ``drawing`` adds them to some plans."""
 ROLES: Final = ("any", "leader", "follower", "learner")
 """The values of ``Fault.who``, which can also name a server, such as ``n1``. If no server matches,
 the fault targets a random one."""
 PHASES: Final = ("", "uncommitted", "election", "snapshot", "joint", "transfer")
-"""The phases that a fault can wait for, for up to a second: a leader with uncommitted entries, an
-election, an incoming snapshot, a joint configuration, or a leadership transfer."""
+"""The values of ``Fault.phase``. A fault is delayed by up to a second until the cluster has a
+leader with uncommitted entries, an election, an incoming snapshot, a joint configuration, or a
+leadership transfer, respectively. A fault with the empty phase does not wait."""
 DIRECTED_PHASES: Final = ("confirming", "installing", "verified")
 """Phases for targeted tests: a membership change that awaits answers from its voters, a snapshot
 that has been fully received, and one that has been verified but not yet installed."""
@@ -74,12 +76,12 @@ PROGRAMS: Final = (
 MORE_PROGRAMS: Final = ("limited", "directory", "reader", "asker")
 """Client workloads that ``drawing`` adds to some plans."""
 LEVEL_2_PROGRAMS: Final = ("bulk", "user")
-"""Client workloads that ``drawing`` adds to most plans."""
+"""Client workloads that exercise feature level 2. ``drawing`` adds them to most plans."""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault of a plan. ``pick`` seeds its remaining random choices."""
+    """One fault of a plan. ``pick`` seeds the random choices that the other fields leave open."""
 
     at_ms: int
     """The time since the start of the fault phase."""
@@ -113,16 +115,18 @@ class Knobs:
     snapshot_chunk_bytes: int = 1 << 20
     promotion_lag: int = 1_000
     log_bytes_min: int = 64 << 20
-    """A snapshot is taken when the log has grown by more than this and the size of the tree."""
+    """A snapshot is taken when the log's growth exceeds both this and the size of the tree."""
     log_entries_kept: int = 100
     """How many entries a follower may lag and still catch up from the log."""
     history_entries: int = 100_000
     results_after_end_ms: int = 600_000
     """How long the results of an ended session's writes are kept."""
     checkpoint_entries: int = 1_024
-    """The entries between session checkpoints and trims of the history. A multiple of 64."""
+    """The number of log entries from one session checkpoint to the next. The history is trimmed at
+    the same time. It must be a power of two, and at least 64."""
     sample_entries: int = 4_096
-    """The entries between digest comparisons. A multiple of ``checkpoint_entries``."""
+    """The number of log entries from one comparison of the servers' state digests to the next. It
+    must be a power of two, and at least ``checkpoint_entries``."""
     behind_changes: int = 4_096
     """The tree is flushed after this many changed records."""
     apply_entries: int = 4_096
@@ -133,13 +137,14 @@ class Knobs:
     """A write larger than this is split over several log entries, which needs feature level 2. For
     this field and the next two, 0 keeps the server's own thresholds."""
     step_operations: int = 0
-    """The sizes above which a command is decoded, applied and committed in steps are set to
-    multiples of this (see ``rare_paths.THRESHOLDS``)."""
+    """Scales the size thresholds above which a server decodes, applies and commits a command in
+    several steps. ``rare_paths.THRESHOLDS`` gives the factor for each threshold."""
     listed_names: int = 0
-    """The numbers of children above which a znode is listed in steps are set to multiples of this.
-    Changes made between the steps are merged into the list."""
+    """Scales the thresholds above which a server lists a znode's children in several steps. Low
+    values exercise the code that merges concurrent changes into the listing."""
     slice_end_percent: int = 0
-    """The chance that a time slice ends at any one step. See ``time_slices``."""
+    """The chance that a server yields to its event loop after any one step of a job. See
+    ``time_slices``."""
 
     def of_raft(self) -> dict[str, Any]:
         """Return the knobs that are fields of RaftConfig."""
@@ -181,12 +186,13 @@ class Plan:
     """A client leaves a server that has not answered for this long."""
     drift_ppm: int = 0
     wild_clocks: bool = False
-    """Whether clocks run at half to double speed. Timing guarantees, such as those of locks, may
-    then fail, but all others must hold."""
+    """Whether clocks run at half to double speed. Guarantees that depend on timing, such as the
+    mutual exclusion of locks, may then fail, but all other guarantees must hold."""
     snapshot_ms: int = 0
     """The interval between snapshots on every server during the faults. 0 means none."""
     core: int = 0
-    """Seeds the choice of the majority that is healed first."""
+    """After the fault phase, a majority of the servers is repaired first and must make progress
+    alone. This seeds the choice of those servers (see ``healing``)."""
     addresses: bool = False
     """Whether servers have addresses with ports, which are published in /zookeeper/config."""
     read_only: bool = False
@@ -198,8 +204,8 @@ class Plan:
     disk: DiskConditions = field(default_factory=DiskConditions)
 
     def knobs_in_force(self) -> Knobs:
-        """Return the knobs, without ``command_bytes`` at feature level 1. That level cannot split a
-        write and would refuse a larger one."""
+        """Return the knobs, with ``command_bytes`` reset to 0 if the plan starts at feature level
+        1. That level cannot split a write, so it would refuse those above the lowered limit."""
         return self.knobs if self.level > 1 else replace(self.knobs, command_bytes=0)
 
 

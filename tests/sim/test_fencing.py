@@ -1,4 +1,5 @@
-"""The fencing checker accepts valid holds and names the rule that each invalid history breaks."""
+"""Tests that the checker of locks and fencing tokens accepts valid histories, and names the rule
+that an invalid one breaks."""
 
 from __future__ import annotations
 

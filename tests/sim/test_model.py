@@ -1,4 +1,5 @@
-"""Tests of the reference model's ACL and paging rules, which the checkers' tests do not cover."""
+"""Tests of the ACL and paging rules of the reference model, in which the checkers replay the log.
+The checkers' own tests do not cover these rules."""
 
 from __future__ import annotations
 

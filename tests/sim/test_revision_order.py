@@ -31,7 +31,8 @@ def _of_kind(made: Handmade, kind: str) -> list[Op]:
 
 
 def test_a_legal_history_passes() -> None:
-    """A history of writes, refused writes and reads that follow their revisions passes."""
+    """A history passes if each write, refused write and read has the result that is correct at its
+    revision."""
     assert revision_order.check(_legal().history) == []
 
 
@@ -196,7 +197,8 @@ def test_an_illegal_history_is_named(spoil: Callable[[Handmade], None], problem:
 
 
 def test_a_write_of_a_dead_generation_has_no_effect() -> None:
-    """The model does not execute a duplicate, a write after a gap, or one of an old generation."""
+    """The reference model does not execute a write whose sequence number is a repeat or leaves a
+    gap, or whose session generation is outdated."""
     made = _legal()
     session, index = made.session, made.model.index
     for seq, generation in ((made.seq, 1), (made.seq + 5, 1), (made.seq + 1, 0)):
@@ -225,8 +227,8 @@ def _unnumbered() -> Handmade:
 
 
 def test_writes_without_numbers_are_found_by_their_position() -> None:
-    """An unanswered write without a sequence number is matched by its arguments, and may also be
-    absent from the log."""
+    """The checker finds the log entry of an unanswered write without a sequence number by comparing
+    arguments. The history is also valid if such a write never reached the log."""
     made = _unnumbered()
     assert revision_order.check(made.history) == []
     made.history.ops.insert(

@@ -1,5 +1,6 @@
-"""Simulates clusters from fixed seeds, checking invariants after each event and the history last.
+"""Runs simulated clusters with the faults and workloads that fixed seeds generate.
 
+Invariants are checked after each event, and the history of client operations at the end of a run.
 A failure prints the command that replays it. Plans that have failed are saved in ``regressions/``
 with a description of the bug, and run first.
 """
@@ -26,7 +27,8 @@ SEEDS_PER_TEST: Final = 5
 SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
 """The seeds to run. CI has time for only some, so it sets COORD_SIM_SEEDS."""
 SEEDS_COUNTED: Final = SEEDS_RUN[:100]
-"""The seeds whose rare paths are counted. They run in one process, to reuse their results."""
+"""The seeds that must together reach every code path in ``rare_paths``. Their tests run in one
+process, so that the test that counts the paths can reuse the cached results."""
 COUNTED: Final = pytest.mark.xdist_group("counted-seeds")
 ACKNOWLEDGED_MIN: Final = 100
 """The number of operations that each run must complete despite its faults. A run in which nothing

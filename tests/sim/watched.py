@@ -17,7 +17,8 @@ NODES_MAX: Final = 64
 
 
 class WatchedNode(RaftNode):
-    """Replaces the node ``core`` and shares its state. Any method may raise InvariantViolation."""
+    """Takes over the state of the RaftNode ``core`` and is used in its place, so that calls are
+    checked. Any method may raise InvariantViolation."""
 
     def __init__(self, core: RaftNode, key: Key, invariants: Invariants) -> None:
         self._raft = core._raft

@@ -34,10 +34,12 @@ if TYPE_CHECKING:
     from coord.store.log.log_writer import LogWriter
 
 BASELINE_MS: Final = 5 * 60_000
-"""Diagnostics cover the last one to two of these periods, so that a solved problem disappears."""
+"""The interval between baselines, which are saved copies of the counters. Diagnostics report the
+increase since the last baseline but one, so a solved problem disappears from them within two
+intervals."""
 REUSE_MS: Final = 1_000
-"""Measuring how much of each limit is in use visits every session and connection, so it is done at
-most this often."""
+"""How long a measurement of the usage of each limit is reused. Measuring is costly, because it
+visits every session and connection."""
 INTERVAL_MS_MAX: Final = 3_600_000
 REPORTS: Final = frozenset({rq.DIAGNOSTICS, rq.ACTIVITY})
 
@@ -80,7 +82,7 @@ class Inspector:
         self._measured: tuple[int, dict[str, Any]] | None = None
 
     def take_baseline(self) -> None:
-        """Record the counters that diagnostics are compared with. Called every BASELINE_MS."""
+        """Save the current counters as a baseline. Called every BASELINE_MS."""
         self._baselines.append(self._totals(self._host.refused_connections()))
 
     def report(self, op: int, arguments: dict[str, Any]) -> list[Any]:
@@ -88,7 +90,8 @@ class Inspector:
         return self._diagnostics() if op == rq.DIAGNOSTICS else self._activity(arguments)
 
     def call(self, conn: Connection, request: rq.Admin, done: Done) -> None:
-        """Answer a client with the report of the server that it names. Raises CoordError."""
+        """Answer a client with the report of the server that the request names, by default this
+        one. Raises CoordError."""
         own_id = self._context.settings.raft.id
 
         def answer(outcome: list[Any] | CoordError) -> None:

@@ -1,8 +1,9 @@
 """Finds the revision that was current at a time of day, even if a leader's clock was once wrong.
 
-Each history row has the leader's time of day and the log time, which never jumps. With correct
-clocks their difference, the offset, is constant under one leader and can only grow when the leader
-changes. A row whose offset is outside those of the oldest and the newest row had a wrong clock.
+Each history row records two times: the leader's time of day, and the log time, which never jumps.
+A row's *offset* is its time of day minus its log time. With correct clocks, the offset is constant
+under one leader. At a change of leader it may grow, but it never shrinks. A row whose offset is not
+between those of the oldest and the newest row was therefore written while a clock was wrong.
 """
 
 from __future__ import annotations

@@ -1,13 +1,14 @@
 """Raises the cluster's feature level once every member supports the new level.
 
-The level is replicated; it gates entry types, results and layouts that an older version would not
-understand, so that a mixed cluster never writes one (guarantee 11 in docs/guide/guarantees.md). It
-is never lowered: before the level is raised, every member can be replaced by the older version.
+The level is a replicated number that enables new entry types, results and storage layouts. A
+cluster of mixed versions therefore writes nothing that its older members cannot read (guarantee 11
+in docs/guide/guarantees.md). The level is never lowered, so members can be downgraded only until it
+is raised.
 
 A member with the setting ``upgrade.hold`` says so in its hello (handshake message), and the level
 then rises only on an operator's request. A leader raises the level only after it has every member's
-hello, so the setting is needed on only one member. The hold is not replicated, because the older
-version would have to understand that entry.
+hello, so the setting is needed on only one member. The setting is not stored in the log, because
+the older version would not understand such an entry.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class FeatureLevels:
         self._finalizing: list[Callable[[list[Any] | CoordError], None]] = []
 
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """Record the supported level and the hold from a peer's hello."""
+        """Record the peer's highest supported level and its ``upgrade.hold`` setting."""
         self._announced = {key: it for key, it in self._announced.items() if key[0] != peer}
         support = _Support(hello.get("feature_level", 0), hello.get("upgrade_hold", False))
         self._announced[peer, hello["incarnation"]] = support
@@ -83,7 +84,8 @@ class FeatureLevels:
             held_by = [int(node) for node, it in members.items() if it.holds]
             if level <= max(current, self._proposed):
                 return
-            # A new cluster (level 0) ignores holds, as it has no earlier release to roll back to.
+            # A new cluster (level 0) ignores ``upgrade.hold``, because it has no earlier release to
+            # roll back to.
             if not held_by or not current:
                 self._propose(level, "every member supports it")
             elif level != self._logged_hold:

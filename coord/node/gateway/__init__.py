@@ -2,8 +2,9 @@
 
     socket → dispatch → read, job, or write window → log → apply → events → replies
 
-``gateway`` builds the parts and manages connections, ``dispatch`` keeps each session's order, and
-``results`` handles applied batches. The subpackages serve the kinds of requests.
+``gateway`` builds the components and manages connections, ``dispatch`` keeps each session's
+requests in order, and ``results`` handles batches of applied entries. The subpackages implement the
+different kinds of request, such as reads, writes and watches.
 
 A *job* is a generator that the scheduler advances one short step at a time. Entries may be applied
 between two steps, so the tree can change wherever a job pauses.

@@ -51,11 +51,12 @@ class Hello:
     """The sender's applied index. Of two hellos, the one with the higher index is taken to have the
     newer membership."""
     membership: Membership = field(default_factory=Membership)
-    """The newest membership that the sender knows. Until a change, it is the one from bootstrap."""
+    """The newest membership that the sender knows. This is the initial membership until the first
+    membership change."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). A server leaves it empty
-    to keep its peers from bootstrapping. This works with peers of every release, because they
-    bootstrap only if all digests match."""
+    while it does not agree to a bootstrap. That stops peers of every release from bootstrapping,
+    because they require all digests to match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""

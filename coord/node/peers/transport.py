@@ -1,8 +1,9 @@
 """Maintains the TCP links to other servers and sends message batches over them.
 
+Two servers dial each other, so they have two links, and each sends batches on the one it dialled.
 One task per peer dials and reconnects; everything else runs in protocol callbacks. A batch that
 does not fit a slow peer's queue is dropped, and Raft later resends what was lost. ``roster``
-decides which peers are accepted and ``hello`` defines the handshake.
+decides which peers are accepted, and ``hello`` defines the handshake message, called a hello.
 
 Without ``tls`` peers are not authenticated, which ``coord.app`` allows only on loopback or with an
 explicit flag.
@@ -67,8 +68,8 @@ def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Calla
     """Wrap ``check`` so that it is skipped while ``turn`` returns the same value.
 
     ``turn`` is the event loop's clock, which uvloop caches for each iteration, so it is almost free
-    to read. ``check`` reads the system's clock to detect a stall, which is too slow to repeat for
-    each of a thousand ready sockets.
+    to read. ``check`` detects whether this process was stalled. It reads the system's clock, which
+    is too slow to do for each of a thousand ready sockets.
     """
     checked_at = -1.0
 
@@ -85,9 +86,9 @@ def once_per_turn(turn: Callable[[], float], check: Callable[[], None]) -> Calla
 def _is_same_process(one: PeerLink, other: PeerLink) -> bool:
     """Whether two admitted links lead to the same process.
 
-    A process that dies closes both of its links, so one that closes alone does not mean that the
-    peer is lost. It may be a connection that the dialler abandoned during a partition, and that
-    arrived after the partition healed.
+    A process that dies closes both of its links, so a peer is not lost while another link to the
+    same process is open. A single link can close because the peer gave up on that connection during
+    a partition, and the connection reached this server only after the partition healed.
     """
     assert one.hello is not None
     assert other.hello is not None
@@ -103,7 +104,7 @@ def _dial_error(error: Exception) -> str:
 
 
 class _Dialler:
-    """The state of the task that keeps one peer dialled."""
+    """The state of the task that dials one peer, and redials whenever the link closes."""
 
     def __init__(self) -> None:
         self.task: asyncio.Task[None] | None = None
@@ -123,9 +124,9 @@ class PeerTransport:
     ``jitter(n)`` returns a random integer in [0, n). ``on_fatal`` is called with an exception that
     must end the process.
 
-    ``redial_ms_max`` limits the delay between dials of a peer that is down or invited. Such a peer
-    may start with an empty data directory at any moment. It waits only briefly to hear from an
-    existing cluster, and may then bootstrap a new one.
+    ``redial_ms_max`` limits the delay between dials of a peer that is down or invited (see
+    ``invite``). Such a peer may start with an empty data directory at any moment, and then waits
+    only briefly to hear from an existing cluster. If dialled too late, it may bootstrap a new one.
     """
 
     def __init__(
@@ -140,8 +141,9 @@ class PeerTransport:
         tls: PeerTls | None = None,
     ) -> None:
         self.before_input = once_per_turn(asyncio.get_running_loop().time, self._before_input)
-        """Calls the handler's ``before_input``. The client port shares it, so that one check in a
-        turn of the loop covers all sockets."""
+        """Calls the handler's ``before_input``, which detects a stall of this process, at most once
+        per iteration of the event loop. Client connections call the same function, so one check
+        covers all sockets."""
         self._applied_index = applied_index
         self._own = own
         self._roster = roster
@@ -156,7 +158,8 @@ class PeerTransport:
         self._diallers: dict[NodeId, _Dialler] = {}
         self._outgoing: dict[NodeId, PeerLink] = {}
         self._incoming: dict[NodeId, PeerLink] = {}
-        """Invariant: a link in either table has been accepted and is not known to be dead."""
+        """Invariant: a link in ``_outgoing`` or ``_incoming`` has been admitted and is not known to
+        be dead."""
         self._handshakes: dict[PeerLink, asyncio.TimerHandle] = {}
         self._probed: dict[PeerLink, tuple[PeerLink, Hello, asyncio.TimerHandle]] = {}
         """For each link being probed: the new link with the same id, its hello, and the timer."""
@@ -410,7 +413,7 @@ class PeerTransport:
             self._admit_unless_taken(link, hello)
 
     def _is_certified(self, link: PeerLink, peer: NodeId) -> bool:
-        """Refuse the link if it has a certificate that does not name ``peer``."""
+        """Refuse the link and return False if it has a certificate that does not name ``peer``."""
         try:
             if link.server_ids is not None:
                 check_server_id(link.server_ids, peer)
@@ -456,7 +459,8 @@ class PeerTransport:
             old.send_control({"probe": 1})
 
     def on_alive(self, link: PeerLink) -> None:
-        """The old link has answered its probe, so refuse the new one and log an error."""
+        """Handle the answer to a probe. The process on ``link`` is alive, so refuse the new
+        connection that claims the same server id, and log an error."""
         if link not in self._probed:
             return
         second, hello, deadline = self._probed.pop(link)

@@ -1,7 +1,7 @@
-"""Creates a data directory from znodes and sessions that another service recorded.
+"""Creates a data directory from imported znodes and sessions, for a migration from ZooKeeper.
 
-Records are written directly, because no command can set a version, a time or a zxid. The directory
-is then completed like a restored one: a first snapshot, and the log last.
+Records are written directly into the tree, because no command can set a version, a time or a zxid.
+Then, as in a restore from a backup, a first snapshot is written, and finally the log.
 """
 
 from __future__ import annotations
@@ -83,9 +83,9 @@ def _clear(directory: Path) -> None:
 
 
 class Loader:
-    """Writes one tree. The caller supplies every znode, including the root and the reserved ones,
-    with correct child counts. Adding them in the order of their keys fills LMDB's pages
-    completely."""
+    """Writes the imported znodes and sessions into a new tree. The caller supplies every znode,
+    including the root and the reserved ones, with correct child counts. The file is smallest if
+    znodes are added in key order, because LMDB then fills its pages completely."""
 
     def __init__(self, directory: Path, wall_ms: int) -> None:
         self.size = 0
@@ -135,8 +135,9 @@ class Loader:
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= records.BLOB
             self._blobs += 1
-            # A large value is stored separately, under a key that contains a revision. This made-up
-            # revision is far below the cluster's first, so later keys cannot collide.
+            # A large value is stored separately, under a key that contains a revision. The revision
+            # is made up from a counter here. It is far below the cluster's first revision, so the
+            # keys of later writes cannot collide with this one.
             blob = blob_key(*divmod(self._blobs, 2**16))
             self._put(tables.blobs, blob, data)
             data = blob

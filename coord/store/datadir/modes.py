@@ -1,6 +1,7 @@
-"""The permissions of new directories. The data includes password hashes and protected values.
+"""The permissions of the directories that a server creates.
 
-An existing directory keeps its mode: a volume or a backup agent may depend on it.
+They keep other users out, because the data includes password hashes and values that ACLs protect.
+An existing directory keeps its mode, because a volume or a backup agent may depend on that mode.
 """
 
 from __future__ import annotations

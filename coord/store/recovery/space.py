@@ -1,12 +1,13 @@
 """Monitors disk space and the storage quota, to refuse client writes before the disk is full.
 
-A failed log commit is fatal, so the check comes before entries are appended. Client writes are
-refused while free space is below the size of a preallocated reserve; session commands and deletes
-still pass. If space keeps shrinking, the reserve is released for them. Both steps are reversed when
-space returns.
+A failed log commit is fatal, so the check comes before entries are appended. The server keeps a
+*reserve*, a preallocated file that it can delete to gain space. While the free space is less than
+the reserve's size, client writes are refused, except for session commands and deletes. If free
+space keeps shrinking, the reserve is released so that those can still be stored. When space
+returns, the reserve is allocated again and client writes resume.
 
-Only a snapshot lets the log be compacted, so client writes are also refused when they would take
-the space that the next snapshot needs.
+The log can be compacted only after a snapshot, so client writes are also refused when they would
+take the space that the next snapshot needs.
 """
 
 from __future__ import annotations
@@ -143,9 +144,9 @@ class SpaceGuard:
     def would_allow_writes_without(self, tree_bytes: int) -> bool:
         """Whether writes would be allowed if the tree lost ``tree_bytes`` of history.
 
-        Dropping history does not shrink the tree's file. It frees space only through a smaller
-        snapshot, which replaces the newest one if there is room to write it. It cannot help with an
-        exceeded quota, because the quota does not count history.
+        Dropping history does not shrink the tree's file. It frees space only by making the next
+        snapshot smaller than the newest one, which it replaces if there is room to write it.
+        Dropping history cannot help with an exceeded quota, which does not count history.
         """
         if not self.reason:
             return True
@@ -163,8 +164,9 @@ class SpaceGuard:
         return self._quota_bytes is not None and self._replicated_bytes() >= self._quota_bytes
 
     def shortage(self, size: int) -> str:
-        """Describe the shortage if ``size`` more bytes do not fit on the disk, or return "". Free
-        space of half the reserve's size must remain, because with less the reserve is released."""
+        """Return an error message if writing ``size`` more bytes would leave too little free space,
+        and otherwise "". At least half the reserve's size must stay free, because below that the
+        reserve is released."""
         free, needed = self._free_bytes(), size + self._reserve.size // 2
         return "" if free >= needed else f"disk: {free} bytes free, {needed} needed"
 
@@ -215,8 +217,9 @@ class SpaceGuard:
 
 
 def _snapshots_need(newest_bytes: int, tree_bytes: int) -> int:
-    """The space for two snapshots at once. The next snapshot, of ``tree_bytes``, must fit beside
-    the newest one, and later beside another of its own size."""
+    """The disk space that snapshots need. The next snapshot, of ``tree_bytes``, is written while
+    the newest one still exists. Later it must in turn fit beside its successor, which is assumed to
+    have the same size."""
     return max(newest_bytes, tree_bytes) + tree_bytes
 
 

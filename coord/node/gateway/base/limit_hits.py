@@ -29,8 +29,9 @@ _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
 _ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")
 """Recognizes the ACL size limit by its message, since a malformed ACL has the same error code."""
 REFUSED_EARLIER: Final = "limit exceeded: "
-"""Marks the message of a limit error that is already counted. The refused operation still enters
-the log, as a ``Refuse``, and ``LimitHits.applied`` must not count its error a second time."""
+"""Marks the message of a limit error that the gateway has already counted. The write still enters
+the Raft log, with a ``Refuse`` in place of the refused operation, and fails when it is applied.
+``LimitHits.applied`` must not count that error again."""
 
 
 class Client(Protocol):
