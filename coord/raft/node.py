@@ -109,8 +109,9 @@ class RaftNode:
     def ticks_to_deadline(self) -> int:
         """The number of ticks until one of Raft's timers may expire.
 
-        Earlier ticks only advance counters, so the driver may defer them until the next input. Ask
-        again after ``link_lost``, a read or a change of leader.
+        Earlier ticks only advance counters, so the driver may defer them until the next input. The
+        deadline can move closer after ``link_lost``, a read request or a change of leader, so the
+        driver must then call this again.
         """
         return step.ticks_to_deadline(self._raft)
 
@@ -131,15 +132,17 @@ class RaftNode:
     def propose_membership(self, membership_wanted: Membership) -> MembershipChange:
         """Leader: request a change of configuration. A change of voters uses joint consensus.
 
-        The change is appended once a majority of its voters has answered a new heartbeat. A later
-        ``step`` or ``tick`` records the outcome in the result: the index of the first entry, or the
-        refusal too_few_alive, transferring or not_leader.
+        The change is appended once a majority of the proposed voters has answered a new heartbeat.
+        A later ``step`` or ``tick`` records the outcome in the returned object: the index of the
+        change's first entry, or the refusal too_few_alive, transferring or not_leader.
 
-        A new voter must be a learner that has caught up; a JOINING learner becomes a voter by
-        itself. A wiped member is replaced in one change, its new incarnation taking over the id
-        as a JOINING learner. Raises RaftRefusal: not_leader, transferring, term_not_committed,
-        change_in_progress, joint_is_automatic, no_voters, duplicate_id, incarnation_leads,
-        not_a_learner, learner_behind.
+        A new voter must be a learner that has caught up. The leader promotes a JOINING learner
+        automatically. A member that has lost its data is replaced in one change, in which its new
+        incarnation takes over the id as a JOINING learner.
+
+        Raises RaftRefusal: not_leader, transferring, term_not_committed, change_in_progress,
+        joint_is_automatic, no_voters, duplicate_id, incarnation_leads, not_a_learner,
+        learner_behind.
         """
         return membership.propose(self._raft, membership_wanted)
 
@@ -333,7 +336,8 @@ class RaftNode:
 
     @property
     def live_leader(self) -> NodeId:
-        """The leader for health reports, or NO_NODE if a learner has not heard from it recently.
+        """Like ``leader``, but NO_NODE if this server is a learner that has not heard from the
+        leader recently. Health reports use this value.
 
         A voter forgets a silent leader when it campaigns. A learner never campaigns, so its
         ``leader`` may have failed long ago.
@@ -396,8 +400,8 @@ class RaftNode:
         return self._raft.disk_is_stuck
 
     def is_confirmed_by(self, peer: NodeId, incarnation: Incarnation, term: Term) -> bool:
-        """Whether a message that ``peer`` sent in ``term`` proves that this leader had no successor
-        when it was sent."""
+        """Whether a message that ``peer`` sent in ``term`` proves that no newer leader had been
+        elected when it was sent. This requires that ``peer`` and this leader form a majority."""
         return term == self._raft.term and read_index.is_confirmed_by(self._raft, peer, incarnation)
 
     def followers(self) -> list[ProgressStatistics]:

@@ -1,4 +1,4 @@
-"""Generates a random plan from a seed.
+"""Generates a random plan (the settings, workloads and faults of a simulated run) from a seed.
 
 Each kind of fault, knob (server setting) and network condition is enabled in some plans and
 disabled in the rest (swarm testing). Runs therefore differ in which faults they combine, not only
@@ -26,9 +26,9 @@ OPERATIONS_MIN: Final = 100
 BUSY_CHANCE: Final = 0.2
 HASTY_CHANCE: Final = 0.15
 PATIENCE_DELAYS: Final = 15
-"""In most plans, clients wait at least this many maximum network delays for a server. Attaching a
-session and completing a write can take that long, so a client that waits less keeps leaving servers
-before they can reply."""
+"""In most plans, a client waits for a server's reply for at least this many times the maximum
+network delay. Attaching a session and completing a write can take that long, so a client that waits
+less keeps leaving servers before they can reply."""
 MORE_CHANCE: Final = 0.15
 NO_BOOT_ID_CHANCE: Final = 0.1
 MORE_LENGTH_MS: Final = 1_500
@@ -37,9 +37,9 @@ NEWCOMERS: Final = ("add", "promote", "replace")
 ADDED_BEFORE_MS: Final = 3_000
 WILD_FAULTS: Final = ("clock-rate", "clients", "isolate")
 WILD_TIMEOUT_MS: Final = 4_000
-"""The session timeout in ``draw_wild``. A leader whose clock runs at double speed waits only half
-of the timeout plus the expiry grace period. The timeout is longer than the grace period, so that
-this leader expires sessions too early."""
+"""The session timeout in ``draw_wild``. A leader expires a session after timeout + grace period on
+its own clock, or half of that sum in real time if the clock runs at double speed. This timeout is
+longer than the grace period, so such a leader expires sessions before their timeout has passed."""
 WILD_LENGTH_MS: Final = 6_000
 THINK_MS_MAX: Final = 8_000
 ROLE_WEIGHTS: Final = {"any": 5, "leader": 3, "follower": 2, "learner": 1}
@@ -98,7 +98,7 @@ def draw_at_level_1(seed: int) -> Plan:
 
 
 def _draw_level_2(stream: random.Random, plan: Plan) -> None:
-    """Add an observer, accounts and large requests, each to most plans.
+    """Add an observer, accounts and large requests. Each is chosen separately, for most plans.
 
     Most clusters start at the current feature level. The others start at level 1 and are upgraded.
     """
@@ -120,7 +120,8 @@ def _draw_level_2(stream: random.Random, plan: Plan) -> None:
         plan.programs = ("user", *plan.programs)
         more += _draw_account_changes(stream, plan)
     if stream.random() < PROGRAM_CHANCE:
-        # The position in the list decides which clients, and so which client type, run the program.
+        # Programs are assigned to clients in list order. A random position therefore varies which
+        # type of client runs this program.
         at = stream.randrange(3)
         plan.programs = (*plan.programs[:at], "bulk", *plan.programs[at:])
         plan.clients += "user" in plan.programs

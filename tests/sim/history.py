@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 WRITE_KINDS: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "close"})
 UNKNOWN_REVISION: Final = -1
 FINAL_READER: Final = "final"
-"""The name of the client that reads the counter and the sequential znodes at the end of a run."""
+"""The name of the client that reads the final state of a run. The exactly-once checker compares
+what it reads with the writes of the other clients."""
 
 
 class Outcome(Enum):
@@ -32,7 +33,8 @@ class Outcome(Enum):
 class Login(NamedTuple):
     """A credential that a client presented, and the reply.
 
-    ``attached`` is the revision at which the client's session attached to that server.
+    ``attached`` is the revision at which the client's session attached to the connection that
+    carried the login.
     """
 
     client: str
@@ -46,7 +48,7 @@ class Login(NamedTuple):
 
 @dataclass(slots=True)
 class AccountRequest:
-    """An operator's change or listing of accounts. ``code`` is None without a reply."""
+    """An operator's request to change or list accounts. ``code`` is None if no reply arrived."""
 
     arguments: dict[str, Any]
     invoke_us: int
@@ -136,7 +138,8 @@ class SessionLife:
 
 @dataclass(slots=True)
 class Repeat:
-    """An answered write that was resent with the same sequence number, and the new reply."""
+    """A write that the client sent again, with the same sequence number, after it had been
+    answered. The checker requires the second reply, recorded here, to match the first."""
 
     op: Op
     code: int
@@ -162,9 +165,10 @@ class Fate(NamedTuple):
 class Asked(NamedTuple):
     """A request that sets, checks or removes watches.
 
-    For a native client, ``what`` is watch, list_watch or unwatch, and ``xid`` identifies the
-    stream. For a ZooKeeper client, it is get, exists or children (with a watch), add_watch,
-    checkWatches, removeWatches, or set_watches, which lists (table, path) pairs in ``armed``.
+    For a client of coord's own protocol, ``what`` is watch, list_watch or unwatch, and ``xid``
+    identifies the stream. For a ZooKeeper client, ``what`` is get, exists or children (with a
+    watch), add_watch, checkWatches, removeWatches or set_watches. For set_watches, ``armed`` lists
+    the watches to restore, as (type of watch, path).
 
     ``mode`` is 1 for persistent and 2 for recursive. For checkWatches and removeWatches it is a key
     of ``zk_watches.KINDS``. ``since`` is the revision to resume after, or −1.

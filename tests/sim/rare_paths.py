@@ -1,7 +1,8 @@
-"""Code paths that ordinary data seldom reaches: the thresholds that guard them, and their counts.
+"""Makes simulations reach code that normally runs only on large data, and counts how often they do.
 
-This is the only module that names the product's internals for this purpose. When code moves, update
-the two tables. A target is written ``module:name``, and one that does not exist fails every run.
+THRESHOLDS lists the server's size limits that a run may lower. PROBES lists the functions whose
+calls are counted. Both refer to the server's code as ``module:name``, so update them when that code
+moves. A name that does not exist fails every run.
 """
 
 from __future__ import annotations
@@ -39,8 +40,8 @@ THRESHOLDS: Final[tuple[tuple[str, str, float], ...]] = (
     ("listed_names", "coord.node.gateway.reads.listings:CHUNK_NAMES", 1),
 )
 """Each row is (field of ``Knobs``, constant, factor). The constant is set to the field's value
-times the factor, unless the field is 0. The write window's two limits follow ``command_bytes`` so
-that they do not exceed the size of one log entry."""
+times the factor, unless the field is 0. The write window's two limits are lowered together with
+``command_bytes``, so that they do not exceed the size of one log entry."""
 
 PROBES: Final = {
     "write in parts": "coord.store.apply.write_parts:join_parts",
@@ -132,7 +133,8 @@ def _replace(stack: ExitStack, target: str, value: object) -> None:
 
 @cache
 def holders_of(target: str) -> tuple[Any, ...]:
-    """Return the objects to patch: a method's class, or each server module that has the name."""
+    """Return the objects on which ``target`` must be patched: its class if it is a method, and
+    otherwise every server module that defines or imports it."""
     original, (module, _, name) = resolve_name(target), target.partition(":")
     if "." in name:
         return (resolve_name(f"{module}:{name.rpartition('.')[0]}"),)

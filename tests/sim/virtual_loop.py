@@ -1,8 +1,8 @@
-"""An asyncio event loop in virtual time, whose iterations are events of one simulated process.
+"""An asyncio event loop that lets the client library and its recipes run unchanged in a simulation.
 
-The client library and its recipes run on it unchanged. The loop uses the process's clock, and does
-not run while the process is paused or dead. It has no support for sockets, threads or signals,
-which a simulation must not use.
+The loop belongs to one simulated process, and each iteration is an event of that process. It uses
+the process's virtual clock, and does not run while the process is paused or dead. It has no support
+for sockets, threads or signals, which a simulation must not use.
 """
 
 from __future__ import annotations
@@ -114,7 +114,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Make this the running loop during the body, for example to deliver received bytes.
+        """Make this the running loop inside a ``with`` block, for example to deliver received
+        bytes.
 
         Raises AssertionError if a callback has failed, so that a bug does not look like an outage.
         """

@@ -1,4 +1,5 @@
-"""Converts each ``Intent`` to a ZooKeeper request, and each reply to the history's format."""
+"""Converts the operations that a simulated client wants to perform (``Intent``) to ZooKeeper
+requests, and the replies to the format that ``history`` records."""
 
 from __future__ import annotations
 
@@ -89,7 +90,6 @@ def body_of(kind: str, body: Any) -> tuple[Any, ...]:
     if kind == "multi_read":
         return tuple(_read_body(*result) for result in body)
     if kind == "multi" and not multi_code(body):
-        # The result of a create includes a Stat only in some variants of the operation.
         return tuple(_part_body(*result) for result in body)
     return ()
 
@@ -102,6 +102,7 @@ def multi_code(results: list[Any]) -> int:
 def _part_body(_kind: int, err: int, result: Any) -> tuple[Any, ...]:
     if result is None:
         return (err,)
+    # A create returns either its path and a Stat, or only its path, depending on the variant.
     if isinstance(result, list):
         return err, result[0], _packed(result[1])
     if isinstance(result, str):

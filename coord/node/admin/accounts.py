@@ -1,7 +1,8 @@
 """Serves the requests that list and change users, roles and tokens.
 
-A change is authorized and validated against current accounts, then proposed on the condition that
-they are still at that version. After a conflict it is authorized and validated again.
+The accounts have one version number, which every change increments. A change is authorized and
+validated against the current accounts, and takes effect only if their version is still the same
+when it is applied. Otherwise it is authorized, validated and proposed again.
 """
 
 from __future__ import annotations
@@ -186,8 +187,9 @@ class AccountAdmin:
     def _propose_first_valid(self) -> Steps[None]:
         """Propose the first queued change that passes validation.
 
-        The command names the version of the accounts that it was checked against. If they change
-        between two steps, apply refuses it and ``on_applied`` queues it again.
+        The command names the version of the accounts that it was checked against. If the accounts
+        change while this job is paused, the state machine refuses the command, and ``on_applied``
+        queues the change again.
         """
         while self._proposal is None and self._queue:
             request, accounts = self._queue.popleft(), self._store.machine.accounts
@@ -235,8 +237,8 @@ class AccountAdmin:
             self.abandon()
 
     def abandon(self) -> None:
-        """Fail the proposal with an unknown outcome. It is overdue, or an installed snapshot may
-        contain it."""
+        """Tell the client that the outcome of the pending change is unknown. Called when the change
+        is overdue, and after installing a snapshot, which may already contain the change."""
         proposal, self._proposal = self._proposal, None
         if proposal is not None:
             error = ConnectionLostError("no response from the leader; the outcome is unknown")
@@ -245,8 +247,8 @@ class AccountAdmin:
 
 
 def _steps(sized: Generator[int, None, list[Edit]]) -> Steps[list[Edit]]:
-    """Run ``sized``, but yield None instead of its numbers, which the scheduler would interpret as
-    milliseconds to sleep."""
+    """Run the generator ``sized`` as a job and return its result. The numbers that it yields are
+    replaced with None, because the scheduler would interpret them as milliseconds to sleep."""
     while True:
         try:
             next(sized)
@@ -275,7 +277,7 @@ def _records(
     expired_ms: int,
     is_principal: Callable[[str], bool],
 ) -> list[dict[str, Any]]:
-    """Return a page of records sorted by name or id, plus one if more follow.
+    """Return a page of records sorted by name or id. One extra record shows that more follow.
 
     A non-empty ``user`` selects that user's tokens. Tokens that expired before ``expired_ms`` are
     left out.

@@ -110,13 +110,15 @@ class NodeStatus:
     tls: dict[str, Any] | None = None
     """Modes, expiry dates and handshake failures; None without TLS."""
     pending_upgrade: dict[str, Any] | None = None
-    """None unless this server supports a higher feature level than the cluster's."""
+    """The feature level that the cluster could be upgraded to, and the members that prevent the
+    upgrade. None unless this server supports a higher level than the cluster's."""
     shortage: str = ""
     """Why this server's own store has no room for client writes, or "" if it has. The text begins
     with "disk" or "quota"."""
     writes_refused: str = ""
-    """Why clients cannot write, in the form of ``shortage``. It can be empty despite a
-    ``shortage``, because writes continue while a majority of the voters has disk space."""
+    """Why this server refuses client writes, or "" if it accepts them. The text begins with "disk"
+    or "quota". It can be empty while ``shortage`` is not, because writes continue as long as a
+    majority of the voters has disk space."""
     is_stuck: bool = False
     """Whether writes to the disk hang or fail."""
     directory: str = ""
@@ -229,8 +231,8 @@ def write_refusal(node: StatusSource) -> str:
         # knows nothing about the other servers' disks.
         no_majority = "disk: no majority of the voters has enough free space"
         return no_majority if spaces.has_leader_reported else ""
-    # If the disk is full as well, the store's reason mentions only the disk, so the quota has to be
-    # named here.
+    # The quota is exceeded. If this server's disk is full as well, ``space.reason`` mentions only
+    # the disk, so a fixed text about the quota is used instead.
     return node.store.space.reason if spaces.has_space else "quota: see storage.quota_bytes"
 
 

@@ -1,9 +1,10 @@
 """Sends commands to the leader in batches, through the local driver or a peer link.
 
-Delivery is best effort. A connection keeps each command until this server has applied it. Unapplied
-commands are resent in session order when the leader changes, reconnects or refuses them, or when
-there is no progress. Apply accepts each (session, generation, seq) once and in order, so duplicates
-and gaps have no effect.
+Delivery is best effort, so each client connection keeps its commands until this server has applied
+them. They are resent, in each session's order, when the leader changes, reconnects or refuses them,
+or when none has been applied for a while. Resending is safe because the state machine executes a
+session's writes only in the order of their sequence numbers. A duplicate, or a write whose
+predecessor was lost, has no effect.
 """
 
 from __future__ import annotations
@@ -22,11 +23,12 @@ if TYPE_CHECKING:
 RESEND_MS: Final = 50
 PROGRESS_CHECK_MS: Final = 500
 LOST_BYTES: Final = 512 * 1024
-"""The wait before a resend grows by PROGRESS_CHECK_MS per LOST_BYTES of unapplied commands. On a
-slow link they may still be in transit, and a second copy would only add to the delay."""
+"""Each LOST_BYTES of unapplied commands adds PROGRESS_CHECK_MS to the wait before they are
+considered lost and resent. On a slow link they may still be in transit, and a second copy would
+only add to the delay."""
 BACKLOG_BYTES: Final = 8 * 1024 * 1024
-"""With more unapplied bytes than this, a resend after dropped messages waits for the link to drain.
-It is half of a peer link's queue limit."""
+"""If messages were dropped and the unapplied commands exceed this size, the resend is delayed so
+that the link's queue can drain. The value is half of that queue's limit."""
 FORWARD_BYTES_MAX: Final = 256 * 1024
 """The limit on one message, unless a single command is larger. The leader sees that the sender is
 alive only when a whole message has arrived, so no message should take long to transmit."""

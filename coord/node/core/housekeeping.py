@@ -50,7 +50,7 @@ class Housekeeping:
 
     def check(self) -> None:
         """Flush the tree if writes have stopped or changes have long been unflushed. Take a
-        snapshot if the log has outgrown the last one."""
+        snapshot if one is due, usually because the log has grown."""
         machine = self._store.machine
         self._store.size_write_buffer()
         is_waiting = self._store.tree.has_pending and machine.flushes == self._flushes
@@ -92,12 +92,14 @@ class Housekeeping:
                 self.last_error = None
                 self._driver.raft.snapshot_available()
                 self.compact_log()
-            # Raft may now need to send the snapshot, and the applier to retry a failed flush.
+            # Raft may have to send the new snapshot to a follower, and the applier may have to
+            # retry a failed flush.
             self._driver.applier.wake()
             on_done(outcome)
 
         self._awaits_flush = False
-        # If the tree's file already covers ``index``, later changes need not be flushed first.
+        # The snapshot must include ``index``, the applied index when it was requested. If the
+        # tree's file already does, later changes need not be flushed first.
         if not self._store.snapshots.take(done, flush=self._store.tree.flushed_index < index):
             on_done(StorageError("a snapshot from the leader is being installed"))
 
@@ -134,7 +136,8 @@ class Housekeeping:
     def reap(self, reader: TreeReader) -> None:
         """On the leader, propose deleting expired TTL znodes, empty containers and idle lock paths.
 
-        Apply checks the conditions again, because a znode may change before its deletion commits.
+        The state machine checks each deletion's conditions again when it applies the entry, because
+        the znode may have changed since the proposal.
         """
         self.has_more_to_reap = False
         if not self._driver.accepts_proposals:

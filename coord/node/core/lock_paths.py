@@ -1,8 +1,11 @@
-"""Finds the lock paths that a recipe created and that are no longer in use.
+"""Deletes the znodes of locks that are no longer in use, so that they do not accumulate.
 
-A lock path is the parent znode of a lock's contenders. Its data, the mark, identifies it as a lock.
-The leader deletes unused paths with ordinary conditional transactions, which any release can apply.
-A 0.1.0 client fails if its lock path vanishes, so the paths that it uses are kept or restored.
+A *lock path* is the parent znode of a lock's contenders. The lock recipe creates it with a fixed
+value, the *mark*, which identifies it as a lock. The leader deletes unused lock paths with ordinary
+conditional transactions, which servers of any release can apply.
+
+A client of coord 0.1.0 fails if its lock path vanishes. When such a client requests a lock, the
+server therefore exempts the path from deletion, or creates it again (``keep_lock_path``).
 """
 
 from __future__ import annotations
@@ -29,7 +32,8 @@ IDLE_MS: Final = 30_000
 """The minimum time between the starts of two scans."""
 SCAN_BATCH: Final = 500
 BATCH_ACL_BYTES: Final = 4 * STEP_BYTES
-"""A batch ends once the long ACLs that it has examined add up to this size."""
+"""A batch ends once the ACLs that it has examined add up to this size. Only ACLs longer than
+UNPACED_BYTES_MAX are counted."""
 ACL_BYTES_MAX: Final = 8 * STEP_BYTES
 """A path with a longer ACL is never deleted, because deleting or restoring it would block the event
 loop while the ACL is copied."""
@@ -37,8 +41,8 @@ _RESTORED_DEPTH_MAX: Final = 16
 """The most paths that are restored for one lock request: its lock path, and any ancestors that are
 lock paths too."""
 _DELETION_RECORDS_MAX: Final = 2
-"""Deleting a lock path makes two changes, so a journal row with more change records than this
-belongs to some other write."""
+"""The transaction that deletes a lock path makes two changes: it sets the ACL and deletes the
+znode. A journal row with more change records than this belongs to some other write."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 
@@ -100,7 +104,8 @@ class LockPathSweeper:
             return None
         operations = (
             rq.Compare(path, "mzxid", "=", stat.mzxid),
-            # Fails if the ACL has changed meanwhile. No other operation checks the ACL version.
+            # This SetAcl only makes the transaction fail if the ACL has changed meanwhile. No other
+            # operation can check the ACL version.
             rq.SetAcl(path, acl, 0),
             rq.Delete(path, 0),
         )
@@ -114,11 +119,12 @@ def is_old_contender(create: rq.Create) -> bool:
 
 
 def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, ...]) -> list[bytes]:
-    """The commands to propose ahead of the contender of a 0.1.0 client.
+    """The commands that make sure that the lock path exists when a 0.1.0 client's ``create`` of a
+    contender is applied. Propose them before that create.
 
-    ``reader`` may not show a deletion that is already in the log, so the commands cover both cases:
-    rewriting the mark exempts an existing path from deletion, and a create restores a missing one.
-    Repeating them changes nothing.
+    ``reader`` may not show a deletion that is already in the log, so there are commands for both an
+    existing and a missing path. Rewriting the mark raises an existing path's version, which exempts
+    it from deletion. A create restores a missing path. Repeating the commands changes nothing.
     """
     path, mark = create.path.removesuffix(_CONTENDER_SUFFIX), MARKS["lock"]
     try:

@@ -1,8 +1,11 @@
-"""Grants a lock to the next waiter in the entry that releases it.
+"""Grants a released lock to the next waiter, as part of applying the entry that releases it.
 
-This is an optimisation that saves the waiter a write. The waiter still watches its predecessor and
-creates ``holder`` itself if it finds no grant, so unusual or expensive cases are skipped here. The
-limits below decide the effect of log entries, and can change only with the feature level.
+A client owns a lock once it has the ephemeral znode ``holder`` under the lock's path. Creating that
+znode here saves the waiter a write. This is only an optimisation: the waiter still watches the
+contender before its own, and creates ``holder`` itself if necessary. Unusual or expensive cases are
+therefore skipped.
+
+All servers must skip the same cases, so the limits below can change only with the feature level.
 """
 
 from __future__ import annotations
@@ -27,7 +30,8 @@ _CONTENDER: Final = re.compile(rf"{CONTENDER}([0-9]{{10}})")
 
 
 def grant_released_locks(tree: Tree) -> None:
-    """Pass on each lock whose holder and contender the current entry has deleted.
+    """Grant each lock that the current entry has released, by deleting both the lock's ``holder``
+    znode and a contender, to its next waiter.
 
     Call this after the entry's own changes. A reply is rebuilt from the journal by pairing the
     entry's operations with its changes in order, so the grants must come last.
@@ -79,8 +83,9 @@ def _record(tree: Tree, path: str) -> bytes | None:
 
 
 def _grant(tree: Tree, lock: str, waiter: bytes) -> None:
-    """Create the holder znode in the waiter's session. Its pzxid is set to the contender's czxid,
-    which identifies the contender if the session has several."""
+    """Create the ``holder`` znode in the waiter's session. The znode's pzxid is set to the czxid of
+    the waiter's contender, so that a session with several contenders can tell which one got the
+    lock."""
     node, caller = Node.of(waiter), (tree.session, tree.who)
     data, mode = tree.data_of(waiter, node), int(CreateMode.EPHEMERAL)
     tree.session, tree.who, tree.packed_acl = node.owner, [SUPER], packed_acl_of(waiter)

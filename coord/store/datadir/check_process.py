@@ -1,6 +1,7 @@
 """Checks a file in a child process and distinguishes corruption from a failure to check.
 
-LMDB can crash or hang on a corrupt file, and a check would block the event loop for seconds.
+A separate process is needed because LMDB can crash or hang on a corrupt file, and because a check
+would block the server's event loop for seconds.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ def judge(file: Path, status: int, said: str) -> None:
 
 
 def check_in_child(file: Path, module: str, *arguments: str) -> None:
-    """Run a check and wait for it. Raises as ``judge`` does."""
+    """Run a check and wait for it. Raises the same exceptions as ``judge``."""
     command, environment = command_of(file, module, *arguments)
     try:
         child = subprocess.Popen(

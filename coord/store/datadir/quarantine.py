@@ -190,8 +190,8 @@ class DirectoryDoctor:
         incarnation. Raises StorageError.
         """
         if diagnosis.lost_because:
-            # Move the log first, durably. Otherwise a crash could leave the log without the files
-            # that prove it incomplete, and the next start would accept it.
+            # Move the log first, durably. The other files may be the only evidence that the log has
+            # lost entries. If a crash left the log without them, the next start would accept it.
             parts = [p for p in self._directory.iterdir() if p.name not in _STAYS]
             doomed = sorted(parts, key=lambda path: path.name != LOG)
         else:

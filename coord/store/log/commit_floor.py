@@ -1,9 +1,11 @@
-"""Records the log's newest durable transaction (commit) in a separate file, to detect its loss.
+"""Detects that the Raft log has lost its newest transactions on disk.
 
-If the disk loses the newest redo record or the write of LMDB's newer meta page, the log silently
+In this module, a *commit* is a durable storage transaction of the log, not a Raft commit. The
+number and checksum of the newest one are recorded in a separate file.
+
+If the disk loses the newest redo record, or LMDB's last write of a meta page, the log silently
 opens at an older commit. Votes or acknowledged entries are then missing although every checksum is
-valid. This file holds the commit's number and checksum, and startup refuses a log that ends before
-that number.
+valid. Startup therefore refuses a log that ends before the recorded commit.
 
 The file is memory-mapped and never synced, so an update costs only a memory write. It survives a
 process crash. After a power loss it may name an older commit, which is not an error.

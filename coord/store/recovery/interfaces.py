@@ -19,7 +19,7 @@ class TreeStorage(Protocol):
     """Stores the generations of the tree. Each is built once, under a new number."""
 
     def identity(self, generation: int) -> FileIdentity | None:
-        """The identity of the generation's data file, or None if the file is missing."""
+        """The device and inode of the generation's data file, or None if the file is missing."""
         ...
 
     def newest(self) -> int:
@@ -27,8 +27,9 @@ class TreeStorage(Protocol):
         ...
 
     def open(self, generation: int) -> Environment:
-        """Open a generation for reading and writing, without a sync on each commit. The caller must
-        know that it is safe to open. Raises CorruptionError, StorageError."""
+        """Open a generation for reading and writing. Commits are not synced, so a power loss can
+        corrupt the generation, and the caller must have ruled that out. Raises CorruptionError,
+        StorageError."""
         ...
 
     def make_empty(self, generation: int) -> None:

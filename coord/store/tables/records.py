@@ -1,8 +1,9 @@
 """Reads and writes one table within the current apply batch.
 
-Until the batch commits, its changes are in the table's ``fresh`` dictionary. Records there start
-with a placeholder for their checksum, such as ``NO_CRC``. Their offsets thus match the stored form,
-and a record that changes often is checksummed once per batch.
+Until the batch commits, its changes are in the table's ``fresh`` dictionary. A record in that
+dictionary has no checksum yet, so a record that changes often is checksummed only once per batch.
+It starts with a placeholder, such as ``NO_CRC``, so that its fields have the same offsets as on
+disk.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from coord.store.tables.schema import verify
 from coord.store.tables.write_behind import BehindTable, BehindWriter
 
 Undo = defaultdict[BehindTable, Layer]
-"""By table and key, what the table's ``fresh`` dictionary held before a multi first wrote that
-key."""
+"""The data needed to roll back a multi: for each table and key, the value in the table's ``fresh``
+dictionary before the multi first wrote that key."""
 _UNWRITTEN: Final = b""
 """Marks a key in ``Undo`` that was not in ``fresh``. No real record is empty."""
 

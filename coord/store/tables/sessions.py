@@ -1,11 +1,12 @@
 """The table of open sessions, with their sequence numbers and stored write results.
 
-The table is kept in memory. A row is written on open and attach, and changed rows are checkpointed
-every 1,024 entries. After a restart, changes since the last checkpoint are read from the journal.
+The table is kept in memory. A session's row is written to the tree when the session is opened or
+attached to a connection. Other changes are written by a checkpoint every 1,024 entries. After a
+restart, the changes since the last checkpoint are recovered from the journal.
 
-A row depends only on the log; ``changed_index`` is the last entry that changed it. Servers may
-differ in which unchanged rows a checkpoint rewrites, so a record must not depend on when it was
-written.
+All servers must store identical rows, but a checkpoint may rewrite an unchanged row on one server
+and not on another. A row must therefore depend only on the log, and not on when it was written. For
+example, ``changed_index`` is the last entry that changed the row.
 """
 
 from __future__ import annotations
@@ -73,8 +74,8 @@ class SessionRow(NamedTuple):
 
     Invariant: ``results`` holds the results of the writes acked + 1 … last_seq, in order.
 
-    Invariant: ``ephemerals`` equals the number of the session's records in the table of that name.
-    It is counted at startup and not stored.
+    Invariant: ``ephemerals`` equals the number of the session's records in the table
+    ``ephemerals``. The number is not stored; the records are counted at startup.
     """
 
     info: SessionInfo
@@ -147,7 +148,7 @@ class SessionRow(NamedTuple):
 
     @classmethod
     def decode(cls, record: bytes) -> SessionRow:
-        """Inverse of :meth:`encode`; ``ephemerals`` is 0 until counted."""
+        """Inverse of :meth:`encode`. ``ephemerals`` is not stored, so it is 0 in the result."""
         info, generation, last_seq, acked, results, changed_index = msgpack.unpackb(
             record[CRC_BYTES:], use_list=False
         )

@@ -15,7 +15,8 @@ _FIELD_TYPES: Final[tuple[Any, ...]] = (*[int] * 8, (int, type(None)), (int, typ
 
 
 class State(NamedTuple):
-    """The state after entry ``applied``. It is stored in ``meta``, outside the digest.
+    """The state machine's totals after entry ``applied``. They are stored in the table ``meta`` and
+    are not included in the state digest.
 
     ``size`` counts the key and record bytes that the digest covers. ``history_size`` is the part of
     ``size`` taken by the journal and by large values that only history refers to. ``first_block``
