@@ -1,8 +1,9 @@
-"""Shares the event loop between Raft and all work whose size depends on user data.
+"""Shares the event loop between Raft and client work, so that a large request cannot delay Raft.
 
-Raft runs in every iteration of the loop and is not scheduled here. Requests are served on arrival
-for one time slice per iteration. All other work is a job: a generator that yields wherever it can
-be interrupted. Each iteration gives one time slice to the jobs of each priority.
+Work whose size depends on user data runs in *time slices* of a few milliseconds. Each iteration of
+the loop has one slice in which requests are served as they arrive. All other such work is a job: a
+generator that yields wherever it can be interrupted. Each iteration also gives one slice to the
+jobs of each priority. Raft runs in every iteration and is not scheduled here.
 
 Only this module decides when a time slice ends. The simulator passes a stopwatch that advances at
 random, so a slice can end at any step.
@@ -28,7 +29,8 @@ log = logging.getLogger(__name__)
 Job = Iterator[int | None]
 """A job yields None between steps, END_SLICE to end the slice, or milliseconds to sleep."""
 Describe = Callable[[], dict[str, object]]
-"""Returns the log fields that name a job. It is called only after a slow slice."""
+"""Returns the log fields that identify a job, for the warning that is logged if the job runs for
+SLOW_SLICE_MS or longer in one slice."""
 _Entry = tuple[Job, Describe]
 
 
@@ -50,8 +52,8 @@ class Priority(IntEnum):
 END_SLICE: Final = 0
 INLINE_MS: Final = 3
 SLICES_MS: Final[tuple[int, ...]] = (2, 3, 1, 3)
-"""The length of each priority's slice. These do not limit a job's share of an otherwise idle
-server, because the next iteration of the loop starts at once."""
+"""The length of each priority's slice. On an otherwise idle server, a job still gets nearly all the
+time, because the loop's next iteration, with a new slice, starts at once."""
 SLOW_SLICE_MS: Final = 100
 SLOW_LOG_INTERVAL_MS: Final = 1_000
 LAG_BOUNDS_S: Final[tuple[float, ...]] = (0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.2, 0.4, 0.8, 2.0)
@@ -75,9 +77,10 @@ class Scheduler:
         self._quiet_until_ms = 0
 
     def has_time(self) -> bool:
-        """Whether the current slice has time left. If not, the caller must queue a job.
+        """Whether the current slice has time left. If not, the caller must queue its work as a job.
 
-        Outside a slice, the first call of an iteration starts the slice for arriving requests.
+        If no slice is running, this starts the slice of INLINE_MS in which requests are served as
+        they arrive.
         """
         if self._is_exclusive:
             return False
@@ -163,7 +166,8 @@ class Scheduler:
             pass
 
     def _continue(self, entry: _Entry, priority: Priority) -> bool:
-        """Run a job until it or the slice ends. Returns whether the slice has time left."""
+        """Run a job until it finishes, sleeps or uses up the slice, or for one step if it is
+        FOREGROUND. Returns whether the next job may run in this slice."""
         job, describe = entry
         began_ms = self._stopwatch()
         is_one_step = priority is Priority.FOREGROUND
@@ -218,7 +222,7 @@ class JobQueue:
 
 
 def named(request: str) -> Describe:
-    """A ``Describe`` for a job that belongs to no client."""
+    """Return a ``Describe`` that gives only the kind of request, without a client's details."""
     return lambda: {"request": request}
 
 

@@ -22,16 +22,18 @@ BURST_TICKS_MAX: Final = 5
 """The most ticks delivered at once when the loop is late. The rest are dropped, so that a busy
 server does not start an election because of its own delay."""
 LOOKS_PER_STALL_MIN: Final = 8
-"""The timer sleeps for at most ``stall_ms`` divided by this. A stall is detected from the time
-between two calls of ``check``, which includes the sleep, so sleeps must be much shorter."""
+"""The timer sleeps for at most ``stall_ms`` divided by this number. A gap of more than ``stall_ms``
+between two calls of ``check`` counts as a stall, and the timer's own sleep must not be mistaken for
+one."""
 
 
 class Ticker:
     """Drives a server's ticks with one timer.
 
-    ``on_ticks(count)`` receives one tick for every TICK_MS, and ``on_stall(gap_ms)`` is called
-    after a gap above ``stall_ms``. Each time the timer expires, ``on_timer(ticks slept, late_ms)``
-    is called and returns the number of ticks until the next deadline.
+    ``on_ticks(count)`` receives one tick for every TICK_MS. ``on_stall(gap_ms)`` is called if the
+    event loop has not run for more than ``stall_ms``. Each time the timer expires, it calls
+    ``on_timer(ticks slept, late_ms)``, which returns the number of ticks until the server next has
+    something to do. The timer then sleeps for at most that many ticks.
     """
 
     def __init__(
@@ -76,8 +78,8 @@ class Ticker:
             self._timer = None
 
     def rouse(self) -> None:
-        """Make the timer expire on each of the next two ticks. Call this after input, which may
-        have brought a deadline closer."""
+        """Make the timer expire on each of the next two ticks instead of sleeping through them.
+        Call this after input, which may create work that is due before the timer would expire."""
         self.is_roused = True
         if self._timer is not None and self._due_ms < self._timer_ms:
             next_ms = self._due_ms + self._ticks_until(self._clock.monotonic_ms()) * TICK_MS

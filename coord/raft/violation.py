@@ -12,7 +12,8 @@ class InvariantViolation(AssertionError):  # noqa: N818 (names the finding, not 
 
 
 class ForgottenEntryError(InvariantViolation):
-    """The leader lacks an entry that is committed here, because other servers lost data."""
+    """The leader lacks an entry that this server knows to be committed. This can happen only if
+    other servers have lost entries that they acknowledged."""
 
     def __init__(self, index: int, term: int, leader: int, other_term: int) -> None:
         super().__init__(

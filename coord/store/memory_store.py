@@ -50,7 +50,8 @@ class _TreeFile:
         return env.image() is env.durable_image() and (self.synced or env.was_synced)
 
     def lose_power(self) -> None:
-        """Lose the whole tree unless it is synced. A real file could be partly written."""
+        """Lose the whole tree unless it is synced, because a real file could be left partly written
+        and thus unusable."""
         if not self.synced:
             self.image = None
 
@@ -128,7 +129,7 @@ class SimDisk:
 
     def replace_trees(self, *, device: int) -> None:
         """Simulate copying a stopped server's data directory. The tree files get new inodes on
-        ``device``. A copy may be incomplete, so they count as unsafe to open."""
+        ``device``. A real copy may be incomplete, so opening one of these trees counts as a bug."""
         for tree in self.trees.values():
             tree.device, tree.inode, tree.image = device, self.next_inode(), None
 
@@ -315,7 +316,10 @@ def _meta_of(data: bytes, metadata: TreeMetadata) -> SnapshotMeta:
 
 def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
     """Open a server's store on a simulated disk, as ``open_member_store`` does on a directory.
-    Worker jobs run immediately, and only their results go through ``post``."""
+
+    There is no worker thread. Its work is done immediately, and only the callback with the result
+    is posted to the event loop.
+    """
 
     def fresh() -> Identity:
         number = 1 + int.from_bytes(options.random_bytes(7), "big")

@@ -125,8 +125,8 @@ class SimClient:
         self._acked = 0
         self._revision = 0
         self._kept: deque[_Sent] = deque()
-        """Answered writes that the client has not acknowledged, so the server keeps their results.
-        """
+        """Answered writes whose replies the client deliberately does not acknowledge yet. The
+        server must keep their results, so the client can resend them and compare the replies."""
 
     @property
     def is_idle(self) -> bool:

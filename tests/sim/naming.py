@@ -11,7 +11,8 @@ from collections.abc import Iterable
 from typing import Final
 
 PROGRESS: Final = "progress"
-"""The name of the failure in which a healed cluster does not serve, expire sessions or converge."""
+"""The name of the failure in which the cluster, after all faults have ended, fails to serve
+clients, to expire sessions or to converge."""
 _NAMED: Final = (
     re.compile(r"(?:InvariantViolation|ForgottenEntryError): ([a-z-]+):"),
     re.compile(r"([a-z_]+/[A-Za-z0-9-]+): "),

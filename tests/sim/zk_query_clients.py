@@ -16,13 +16,14 @@ if TYPE_CHECKING:
 MADE_UP: Final = 1 << 62
 """The bit that marks a session id as unreplicated, issued by a server without a quorum."""
 KEEPS: Final = 0.3
-"""The probability that a client keeps a MADE_UP session id when it reconnects, although no server
-stores such a session."""
+"""The probability that a client presents its MADE_UP session id again when it reconnects, instead
+of asking for a new session. No server stores such a session."""
 TAKES_BACK: Final = 0.3
 
 
 class ReadOnlyClient(ZkClient):
-    """Accepts read-only mode, and checks that a server without a quorum refuses writes.
+    """A client that accepts read-only mode and checks that a server without a quorum refuses
+    writes.
 
     Requests to such a server do not keep the session alive and do not appear in the log.
     """

@@ -52,8 +52,9 @@ def attach_session(
 ) -> None:
     """Increment the session's generation, which fences off writes from its previous connection.
 
-    A duplicate of the last attach, recognised by its nonce, changes nothing. Reply body: (nonce,
-    last_seq).
+    This command is logged when a client resumes its session on a new connection. If ``nonce``
+    equals that of the session's last attach, the command is a duplicate and changes nothing.
+    Reply body: (nonce, last_seq).
     """
     kind = commands.ATTACH_SESSION
     row = ctx.sessions.get(session)

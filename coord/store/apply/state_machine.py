@@ -97,7 +97,8 @@ class StateMachine:
         self._is_applying = False
         self._sampled_ms = -DIGEST_SAMPLE_MS
         """The log time of the last digest sample. It is not stored, so after a restart this server
-        may sample other indexes than its peers, until the next index that all servers sample."""
+        may sample at other indexes than its peers. They agree again from the next multiple of
+        DIGEST_SAMPLE_ENTRIES_MAX, at which every server samples."""
         self.sessions = SessionTable()
         self.digests: deque[tuple[int, int]] = deque(maxlen=DIGEST_SAMPLES_KEPT)
         self.cluster_id = b""
@@ -260,8 +261,9 @@ class StateMachine:
         applies nothing.
 
         A positive ``changes_max`` lets the batch end early, so that finished results do not wait
-        for slow entries. It then ends before a slow command, after large ACLs, or after a command
-        such as a transaction that brings it to ``changes_max`` changes or SPILL_BYTES of history.
+        for slow entries. The batch then ends before a slow command if it already has results, or
+        after more than STEP_ACL_BYTES of ACLs. It also ends after a command, such as a transaction,
+        that brings the batch to ``changes_max`` changes or SPILL_BYTES of history.
         """
         assert not self._is_applying, "batches are applied one after the other"
         ctx, term = self._ctx, slices[0].term
@@ -294,8 +296,8 @@ class StateMachine:
 
     @property
     def must_flush(self) -> bool:
-        """Whether apply must wait until a flush has begun, because the write buffer is due for one.
-        After a failed flush, apply must wait until one succeeds."""
+        """Whether the changes in memory are due to be flushed, so that no entry may be applied
+        until a flush has begun. After a failed flush, this stays true until a flush succeeds."""
         return self._env.is_flush_due()
 
     @property
@@ -332,8 +334,8 @@ class StateMachine:
 
     def _store_state(self) -> None:
         """Add the state record and the digest samples to the flush that is about to begin."""
-        # Take the digest and size from the environment. Unlike ``_state``, it includes the records
-        # that are committed outside any batch when a tree is set up.
+        # Take the digest and size from ``_env``, whose totals also cover the records that were
+        # written outside any batch when the tree was set up. ``_state`` does not cover those.
         totals = self._env.totals
         state = self._state._replace(digest=totals.digest & MASK, size=totals.size)
         self._state = self._env.head = state
@@ -361,16 +363,17 @@ class StateMachine:
     def _apply_slice(
         self, ctx: ApplyContext, entries: LogSlice, changes_max: int
     ) -> Generator[None, None, bool]:
-        """Apply one slice. Returns True if the batch must end, possibly before the slice does.
+        """Apply one slice of entries. Returns True if the batch must end, even in mid-slice.
 
-        Each iteration first passes the entries up to the end of the journal block to
-        ``apply_writes``, which applies single writes in a tight loop and cannot pause. If that loop
-        stops at an entry that it cannot handle, ``apply_command`` applies that one entry, in steps
-        if necessary. ``ctx.work`` estimates the operations since the last yield, and the generator
-        yields once it reaches STEP_OPERATIONS.
+        Most entries take a fast path: ``apply_writes`` applies single writes in a tight loop, which
+        cannot pause and stops at the end of a journal block (JOURNAL_BLOCK_ENTRIES entries). An
+        entry that it cannot handle goes to ``apply_command``, which can pause. ``ctx.work``
+        estimates the operations since the last yield, and this generator yields once that reaches
+        STEP_OPERATIONS.
 
         Pauses and batch boundaries differ between servers, so they must not affect what is stored.
-        Maintenance that changes records (``end_block``) runs at fixed indexes instead.
+        Maintenance that changes records, such as trimming the history, therefore runs at fixed
+        indexes, in ``end_block``.
         """
         if entries.kind is not EntryKind.NORMAL:
             yield from _apply_other(ctx, entries)
@@ -388,7 +391,7 @@ class StateMachine:
             stop = min(count, block_end(block_of(first + at)) - first + 1)
             payload = payloads[at]
             must_load_acl = False
-            # Transactions and long ACLs are decoded in steps, so they bypass the fast loop.
+            # Transactions and long ACLs are decoded in steps, and ``apply_writes`` cannot pause.
             if not is_transaction(payload) and not may_have_long_acl(payload):
                 try:
                     at = apply_writes(ctx, entries, at, stop)
@@ -399,8 +402,9 @@ class StateMachine:
                     at = ctx.index - first
                     ctx.index -= 1
             ctx.work += at - start
-            # The entry at ``at`` needs the general path, unless the fast loop has only reached the
-            # end of its range or processed STEP_ACL_BYTES of ACLs.
+            # Pass the entry at ``at`` to ``apply_command`` if ``apply_writes`` was skipped or could
+            # not handle it. ``apply_writes`` also stops at ``stop`` and after STEP_ACL_BYTES of
+            # ACLs, and the next iteration then calls it again.
             if at == start or (at < stop and ctx.tree.acl_bytes <= STEP_ACL_BYTES):
                 payload = payloads[at]
                 changes_before = len(ctx.tree.changes)
@@ -436,7 +440,7 @@ class StateMachine:
         return is_late or not state.applied & _SAMPLE_MAX_MASK
 
     def _adopt(self, ctx: ApplyContext, term: int, facts: Layer) -> AppliedBatch:
-        """Publish the state of a batch whose transaction has just been committed."""
+        """Update the in-memory state after a batch's transaction has been committed."""
         tree = ctx.tree
         self.node_count += tree.added_nodes
         self.ephemeral_count += tree.added_ephemerals
@@ -447,7 +451,8 @@ class StateMachine:
             self._read_facts(facts)
         state, batch = ctx.end_batch(term)
         if state.format != self._state.format:
-            # Flush the new format soon, so that an older release refuses to open the tree.
+            # The tree's format version has risen. Flush soon, because an older release refuses to
+            # open the tree only once the new version is in the file.
             self._env.request_flush()
         self._state = self._env.head = state
         if self._is_sampled(state):
@@ -486,7 +491,9 @@ class StateMachine:
         return JournalTail.start(block, b"" if record is None else unseal("journal", key, record))
 
     def _late_tail(self) -> tuple[bytes, bytes] | None:
-        """The key and record of the incomplete journal block, if it changed since the last call."""
+        """Return the key and record of the journal's last, incomplete block, or None if it is
+        unchanged since the last call. Building the record copies the block, so the journal table
+        calls this on demand instead of storing the record after every batch."""
         if self._tail is self._shown_tail:
             return None
         self._shown_tail = self._tail

@@ -22,8 +22,8 @@ class DirectoryLock:
     """An exclusive lock, held from construction until ``release`` or the end of a ``with``."""
 
     def __init__(self, directory: Path) -> None:
-        """Raises DirectoryInUseError if another process holds it, StorageError if the directory
-        cannot be written."""
+        """Raises DirectoryInUseError if another process holds the lock, StorageError if the
+        directory cannot be written."""
         path = directory / LOCK_FILE
         try:
             # Child processes do not inherit the descriptor, so they cannot keep the lock.
@@ -55,7 +55,7 @@ def reading(directory: Path) -> Iterator[None]:
         try:
             fd = os.open(path, os.O_RDONLY)
         except FileNotFoundError:
-            pass  # A running server would have created it.
+            pass  # A running server would have created the lock file.
         except OSError as error:
             raise StorageError(f"{path}: {error.strerror}") from error
         else:
@@ -80,6 +80,6 @@ def _holder(fd: int) -> str:
     except OSError:
         pid = os.pread(fd, 20, 0).decode("ascii", "replace").strip()
         return f"process {pid}" if pid else "another process"
-    # A shared lock was granted, so the other holders are readers too. Readers do not record their
-    # process ids, so any id in the file is stale.
+    # This process got a shared lock, so the others hold shared locks too (see ``reading``). They do
+    # not record their process ids, so any id in the file is stale.
     return "`coord verify` or `coord restore`"

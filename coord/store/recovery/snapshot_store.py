@@ -122,10 +122,10 @@ class SnapshotStore:
     def should_take(self) -> bool:
         """Whether a snapshot is due.
 
-        It is due when the log's growth exceeds the policy's threshold or a quarter of the spare
-        disk space, when space is short and a new snapshot would be much smaller than the newest, or
-        when the feature level was raised without a barrier (see ``_note_level``). After a failure,
-        ``_put_off`` delays the next attempt.
+        It is due if the log has grown by more than the policy's threshold or a quarter of the spare
+        disk space. It is also due if space is short and a new snapshot would be much smaller than
+        the newest, or if ``_note_level`` has asked for one. After a failure, ``_put_off`` delays
+        the next attempt.
         """
         grown, space = self._log.log_bytes(), self._space
         self._note_level()
@@ -155,11 +155,12 @@ class SnapshotStore:
         return self._kept[0].index if self._kept else 0
 
     def _note_level(self) -> None:
-        """Ask for a snapshot if a leader of an older release raised the feature level without a
-        barrier, the entry that stops releases which do not support the new level.
+        """Ask for a snapshot if the feature level was raised without a barrier entry.
 
-        After a downgrade, an older release that rebuilds the tree then starts from that snapshot
-        and refuses it, instead of replaying entries of a level that it does not support.
+        A barrier precedes the raise in the log and stops any release that does not support the new
+        level. A leader of an older release may not have written one. After a downgrade, a server
+        that rebuilds its tree would then replay entries that it does not support. With a snapshot
+        taken after the raise, it starts from that snapshot instead, and refuses its format.
         """
         machine = self._recovery.machine
         if machine.feature_level != self._level:
@@ -179,8 +180,8 @@ class SnapshotStore:
             return False
         # Leave room for the log and the tree to grow during the copy.
         ample = 2 * (self._recovery.env.used_bytes() + self._space.reserve_bytes)
-        # Deleted files free their space with a delay, so do not measure again after ``make_room``
-        # has succeeded.
+        # If ``make_room`` succeeds, do not measure the free space again: the files that it deleted
+        # free their space only after a delay.
         fits = not self._space.shortage(ample) or self.make_room()
         shortage = "" if fits else self._shortage()
         if shortage:
@@ -353,8 +354,9 @@ class SnapshotStore:
 
         1. Sync and verify the snapshot, and add it to the kept ones.
         2. In one log transaction, restart the log after the snapshot (see ``RaftLog._install``) and
-           set the clean-shutdown marker to the next tree generation, dirty and without a file.
-        3. Build that generation, record its file in the clean-shutdown marker, and use it.
+           write a clean-shutdown marker that says "not clean" and names the next tree generation,
+           but no file for it yet.
+        3. Build that generation from the snapshot, record its file in the marker, and use it.
 
         Step 2 is the commit point. It may discard the log, so the snapshot must be durable first.
         After a crash before step 2, the old log and tree still match. After a later crash, startup
@@ -395,8 +397,9 @@ class SnapshotStore:
             return meta
         try:
             if storage.arrived(meta.checksum) != meta.length:
-                # This can happen: while the installation waits for log writes, a local snapshot can
-                # run ``_prune``, which deletes received files that have stopped growing.
+                # A completely received file can be missing by now. While the installation waits for
+                # log writes, this server may finish a snapshot of its own and run ``_prune``, which
+                # deletes received files that have stopped growing.
                 raise CorruptionError("the received snapshot is missing or incomplete")
             storage.sync(meta.checksum)
             metadata = storage.verify(meta)

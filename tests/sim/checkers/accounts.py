@@ -24,7 +24,8 @@ from tests.sim.replay import Replay, replay_of
 CONNECTION_LOST: Final = -4
 AUTH_FAILED: Final = -115
 _DECIDED: Final = (NO_NODE, NODE_EXISTS, BAD_ARGUMENTS)
-"""Refusals that depend on the accounts. Others, such as "not ready", can occur at any time."""
+"""The error codes that the state of the accounts determines, and that can thus be checked. Other
+errors, such as "not ready", can occur at any time."""
 _LISTED: Final = {
     "users": ("name", "roles"),
     "roles": ("name", "grants"),
@@ -123,7 +124,7 @@ def _check_logins(history: History, replay: Replay) -> Iterator[str]:
 
     A server without a leader uses its local state, which may be stale but includes the entry that
     attached the session. A refusal is thus wrong only if the credential was valid in every version
-    from that entry until the reply.
+    of the accounts from that entry until the reply.
     """
     for login in history.logins:
         if login.code == OK and replay.proven_by(login) is None:

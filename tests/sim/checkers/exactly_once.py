@@ -1,7 +1,8 @@
 """Checks that no write is lost or applied twice.
 
-The final values of counters and the children of sequences are compared with the acknowledged
-writes. Resent writes must get their original reply, and queries about a write must match the log.
+Clients increment counter znodes and create sequential znodes. The final counter values and children
+are compared with the acknowledged writes. A resent write must get its original reply, and a
+server's answer to whether a write was applied must match the log.
 """
 
 from __future__ import annotations

@@ -50,8 +50,8 @@ def _tree_lost(strike: Strike) -> None:
 
 
 def _full(strike: Strike) -> None:
-    """Fill one server's disk until it refuses writes, and sometimes until it also releases its
-    reserved space."""
+    """Fill one server's disk so that the server refuses writes. Sometimes leave so little space
+    that the server also releases the space that it has preallocated for a full disk."""
     member = strike.whom()
     if member.store is None:
         strike.in_vain = True

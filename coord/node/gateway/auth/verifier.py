@@ -73,9 +73,9 @@ class Verifier:
         self._throttle = Throttle()
         self._cache_key = b""
         self._verdicts: dict[_Key, bool] = {}
-        """Cached results of password checks. HTTP Basic sends its password with every request, and
-        many clients reconnect at once. Wrong passwords are cached too, because a client that
-        repeats an outdated password is not guessing."""
+        """Cached results of password checks, which are slow. HTTP Basic sends its password with
+        every request, and many clients may reconnect at once. Wrong passwords are cached too, so
+        that a client that repeats an outdated password is not throttled as if it were guessing."""
         self._checking: dict[_Key, list[Callable[[bool], None]]] = {}
         """The callbacks that wait for each password check in progress."""
 
@@ -84,10 +84,10 @@ class Verifier:
         return self._store.machine.accounts
 
     def verify(self, request: Auth, address: str, done: Done, *, logged_in: bool = False) -> None:
-        """Call ``done``, now or later, with the identities or the reason for the refusal.
+        """Check a credential, and call ``done``, now or later, with the identities or the error.
 
-        A name that is not a user's yields a digest identity, as in ZooKeeper. If a login is
-        required, such a name is refused unless the client is ``logged_in`` already.
+        A password for a name that has no account yields a digest identity, as in ZooKeeper. If the
+        server requires a login, such a name is refused unless the client is ``logged_in`` already.
         """
         if request.scheme == kerberos.SCHEME:
             self._kerberos_token(request.credential, address, done)
@@ -129,7 +129,8 @@ class Verifier:
         address: str,
         done: Callable[[KerberosOutcome], None],
     ) -> None:
-        """Check a token outside the event loop, and call ``done`` now or later."""
+        """Check the client's next Kerberos token outside the event loop, and call ``done`` with the
+        outcome, now or later."""
         source = source_of(address)
 
         def work() -> kerberos.Step | CoordError:
@@ -151,10 +152,11 @@ class Verifier:
                 conclude(OverloadedError("this server is catching up with the leader; try again"))
 
         def checked(step: kerberos.Step | CoordError) -> None:
-            # Apply does not check whether a user may log in with Kerberos, so this check must use
-            # current accounts. A lagging server therefore catches up before it admits a principal,
-            # and not only before it refuses one. A server without a quorum cannot catch up. It
-            # decides at once, because it must still serve `coord status` and read-only sessions.
+            # The permission to log in with Kerberos is checked only here, and not again when a
+            # write is applied, so the accounts must be current. The server therefore catches up
+            # with the leader before it admits or refuses a principal. A server without a quorum
+            # cannot catch up. It decides at once, because it must still serve `coord status` and
+            # read-only sessions.
             if isinstance(step, CoordError) or step.token is not None or self._is_cut_off():
                 conclude(step)
             else:
@@ -182,20 +184,22 @@ class Verifier:
         return login(step.name, kerberos.SCHEME) if is_user else ((USER, step.name),)
 
     def _refusal(self, name: str) -> str:
-        """Why a principal with this identity may not log in; empty if it may."""
+        """Why the Kerberos principal that maps to ``name`` may not log in, or "" if it may."""
         accounts = self.accounts()
         if name not in accounts.users:
             if self._settings.kerberos_require_account:
                 return f"{name} is not a user, and auth.kerberos_require_account is set"
         elif not accounts.allows_kerberos(name):
-            # Refuse the principal instead of admitting it without the user's roles, because it
-            # would still match the ACLs that name the user.
+            # The principal has the name of a user who may not use Kerberos. Admitting it without
+            # that user's roles would be unsafe, because it would still match ACLs that name the
+            # user.
             return (
                 f"Kerberos is not enabled for user {name}, who has a password. If the principal is"
                 f" that user's, run `coord user update {shlex.quote(name)} --kerberos`"
             )
         elif self._store.machine.feature_level < KERBEROS_USER_LEVEL:
-            # An older server would apply this user's writes without its roles.
+            # A server of an older release would not restrict this login's writes by the user's
+            # roles.
             return f"user {name} needs feature level {KERBEROS_USER_LEVEL} to use Kerberos"
         return ""
 
@@ -260,7 +264,8 @@ class Verifier:
         return login(token.user, "token", key)
 
     def _password(self, attempt: _Attempt) -> Proven | None:
-        """Check a password. None means that a callback completes the attempt."""
+        """Check a password. Returns the identities, or None if the outcome is instead passed to
+        ``attempt.done``, now or later."""
         (scheme, credential), source = attempt.request, attempt.source
         algorithm = self._settings.digest_algorithm
         digest = prove(scheme, credential, self._settings.super_digest, algorithm)
@@ -280,7 +285,9 @@ class Verifier:
         stored = (user and user.password) or passwords.NO_PASSWORD
         self._cache_key = self._cache_key or self._random_bytes(32)
         key = (hmac.digest(self._cache_key, credential, "sha256"), stored)
-        if is_digest:  # A failed guess at the superuser's password.
+        # The superuser's name with a wrong password yields an ordinary digest identity, but counts
+        # as a guess for throttling.
+        if is_digest:
             if key not in self._verdicts:
                 self._throttle.charge(source, name, now_ms)
                 self._remember(key, verdict=False)

@@ -6,9 +6,10 @@ from __future__ import annotations
 class Outbox:
     """The unflushed output of one connection.
 
-    Events must precede every reply of the same or a later revision. A batch's events are added
-    before its results, and the stable sort by revision keeps that order. Other replies may reflect
-    the newest revision, so they come last.
+    A client must receive a watch event before any reply of the same or a later revision. Events and
+    write results are therefore sorted by revision. The events of an applied batch are added before
+    its results, and the sort is stable, so an event precedes the result of the write that caused
+    it. Other replies may reflect the newest revision, so they come last.
     """
 
     __slots__ = ("_events", "_frames")

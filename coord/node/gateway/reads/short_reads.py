@@ -128,7 +128,8 @@ class ShortReads:
         return (stat,)
 
     def _short_page(self, conn: Connection, request: rq.Children) -> tuple[Any, ...]:
-        """The body of the reply if the request asks for a short page; otherwise empty."""
+        """The body of a listing's reply if the request is limited to at most LISTED_BETWEEN names.
+        Otherwise (), which means that the listing needs a job."""
         if not 0 < request.limit <= LISTED_BETWEEN:
             return ()
         reader, _ = self.directory(conn, request, True)
@@ -140,7 +141,8 @@ class ShortReads:
     def directory(
         self, conn: Connection, request: rq.Children, is_inline: bool = False
     ) -> tuple[TreeReader, bytes]:
-        """The tree to list from, and the znode's packed Stat in it. Raises CoordError."""
+        """Return the reader to list from and the znode's packed Stat. Later pages of a paged
+        listing use the reader that was kept from the first page. Raises CoordError."""
         path, reader = request.path, self._tree.reader
         if request.limit and request.revision:
             if reader.stat(path) is not None:
@@ -162,9 +164,11 @@ class ShortReads:
         *,
         more: bool,
     ) -> tuple[Any, ...]:
-        """Return the body of a listing's reply, and set its watch. For a paged listing, keep a view
-        of the tree from the first page until the last, so that all pages show the same revision.
-        Raises CoordError."""
+        """Return the body of a listing's reply, and set a child watch if the request asks for one.
+
+        For a paged listing, keep a view of the tree from the first page until the last, so that all
+        pages show the same revision. Raises CoordError.
+        """
         if more and not request.revision:
             self.pages.first(conn.session, request.path, self._tree.reader)
         elif request.limit and request.revision and not more:
