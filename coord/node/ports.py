@@ -1,4 +1,7 @@
-"""Interfaces to the clock, event loop, network and process, for the app and the simulator."""
+"""A node's interfaces to the clock, event loop, network and process.
+
+The real server (``coord.app``) and the simulator each provide implementations.
+"""
 
 from __future__ import annotations
 
@@ -130,13 +133,14 @@ class Transport(Protocol):
 class Codec(Protocol):
     """Encodes replies and events for one connection. ``coord.protocol`` has the implementations.
 
-    ``xid`` is the number that the codec's ``feed`` returned with the request. The codec may pack
-    other information into it besides the client's request number.
+    ``xid`` identifies the request being answered. The codec chose it when it decoded the request,
+    and may have packed other information into it besides the client's request number.
     """
 
     is_zookeeper: ClassVar[bool]
-    """Whether the connection uses the ZooKeeper protocol. The server then numbers its writes,
-    answers pings at once, and closes it in cases where a native client would get an error."""
+    """Whether the connection uses the ZooKeeper protocol. If so, the server assigns the sequence
+    numbers of the client's writes, answers pings at once, and closes the connection in cases where
+    a native client would get an error."""
 
     def closes_on(self, error: CoordError | int) -> bool:
         """Whether the protocol can report ``error`` only by closing the connection."""
@@ -162,8 +166,8 @@ class Codec(Protocol):
         ...
 
     def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
-        """Encode the ``changes`` argument of the method ``events``. A message whose list of changes
-        is empty is a bookmark."""
+        """Encode a list of events. The result is passed to the method ``events`` as ``changes``. An
+        empty list makes that message a bookmark."""
         ...
 
     def events(

@@ -1,5 +1,7 @@
 """Presents the durable log and its in-memory tail as one log, and tracks positions in it.
 
+The driver is the caller of the Raft code. It writes entries to disk and applies them.
+
 Invariant: first - 1 ≤ applied ≤ cursor ≤ min(commit, stable), and stable ≤ handed ≤ last.
 """
 
@@ -19,8 +21,8 @@ if TYPE_CHECKING:
 HANDED_OUT_MAX = 4_096
 """Delivery of committed entries pauses while the driver has this many left to apply."""
 BACKLOG_CACHES = 4
-"""Unapplied entries may occupy this multiple of ``cache_bytes``. Beyond it, the oldest committed
-ones are evicted and later read back from storage."""
+"""The tail may grow to this multiple of ``cache_bytes`` while entries wait to be applied. Beyond
+that, its oldest committed entries are evicted and later read back from storage."""
 
 
 class RaftLog:
@@ -53,10 +55,10 @@ class RaftLog:
         self.marker_term: Term = storage.term(Index(self.first - 1)) or Term(0)
         """Term of the entry before ``first``."""
         self.last_term: Term = storage.term(last) or Term(0)
-        """Invariant: the term of ``last``."""
+        """The term of the entry at ``last``. Invariant: updated whenever ``last`` changes."""
         self.tail = Tail(Index(last + 1))
         self.last: Index = last
-        """Index of the newest entry. Invariant: ``tail.last``."""
+        """Index of the newest entry. Invariant: equal to ``tail.last``."""
         self.stable: Index = last
         """The last entry that is durable and that no unfinished write will truncate."""
         self.handed: Index = last

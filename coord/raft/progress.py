@@ -68,20 +68,24 @@ class Progress:
         """REPLICATE only: (last index, bytes) of each AppendEntries not yet acknowledged."""
         self.inflight_bytes = 0
         self.commit_sent = Index(0)
-        """The highest commit index that the follower can learn from the messages sent so far. A
-        message either carries the index, or reports what the leader has on disk so that the
-        follower can count the majority itself."""
+        """The highest commit index that the follower can learn from the messages sent so far.
+        Usually a message carries the commit index. If the leader and this follower form a majority,
+        the leader may send its durable index instead, from which the follower works out the commit
+        index itself."""
         self.last_heard = now
         """The tick of the follower's last message. It starts at the current tick, so that a
         follower counts as active at first."""
         self.read_round = 0
-        """The newest heartbeat round answered in this term. Reset when the link closes."""
+        """The number of the newest heartbeat that the follower has answered in this term. These
+        answers confirm leadership for ReadIndex. Reset to 0 when the link to the follower
+        closes."""
         self.snapshot: SnapshotMeta | None = None
         """The snapshot being sent. This field and the following ones apply only in SNAPSHOT."""
         self.snapshot_offset = 0
         """The number of bytes that the follower has confirmed."""
         self.snapshot_is_sending = False
-        """Whether the last message carried data, as opposed to asking for the offset."""
+        """Whether the last InstallSnapshot carried data. An empty one asks the follower how much of
+        the file it has."""
         self.snapshot_whole = False
         """Whether the last chunk sent ended at the end of the snapshot file."""
         self.snapshot_refused = False

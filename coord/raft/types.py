@@ -92,10 +92,11 @@ class Member:
     client: str = ""
     http: str = ""
     publish_client: bool = True
-    """Whether /zookeeper/config may list client addresses."""
+    """Whether this member allows the znode /zookeeper/config to list client addresses. They are
+    listed only if every member allows it."""
     election_port: int = 0
-    """ZooKeeper's election port, if a reconfig request added this server before it started. It is
-    only displayed."""
+    """The election port given in a ZooKeeper reconfig request that added this server before it
+    started, or 0. It is shown in /zookeeper/config, but elections do not use it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,14 +27,16 @@ from tests.sim.tap import Tap
 from tests.sim.virtual_loop import VirtualLoop
 
 logging.getLogger("coord_client").addHandler(logging.NullHandler())
-"""Silences the library's warnings about expired sessions, which the history records anyway."""
+"""Silences the client library's warnings about expired sessions. The simulation's history records
+each expiry anyway."""
 
 
 class App(Protocol):
     """A workload that repeats ``turn`` until it is stopped."""
 
     async def turn(self, client: Client) -> None:
-        """Run one round, handling any CoordError. The round is cancelled when the client stops."""
+        """Run one iteration of the workload, handling any CoordError. The call is cancelled when
+        the client stops."""
         ...
 
 
@@ -129,7 +131,7 @@ class AppClient:
 
     @property
     def stopping(self) -> bool:
-        """Setting this cancels the current round and prevents new ones."""
+        """Setting this to True cancels the running ``App.turn`` and prevents further turns."""
         return self._stopping
 
     @stopping.setter

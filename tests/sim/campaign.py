@@ -1,4 +1,4 @@
-"""Run a long, resumable search and record its progress in a ledger file.
+"""Simulate many seeds in search of failures, with a ledger file that lets the search resume.
 
     python -m tests.sim.campaign --ledger .sim/campaign.jsonl --total 100000
 
@@ -29,7 +29,8 @@ FIRST_SEED: Final = 1_000_000
 DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/sim")
 """The directories whose code, together with the seed, determines a run."""
 FAILURES_MAX: Final = 1_000
-"""A block stops after this many failed seeds. The limit exceeds BLOCK, so no block stops early."""
+"""The number of failed seeds at which ``search`` gives up. It exceeds BLOCK on purpose, so that
+every seed of a block runs."""
 
 
 class Unclean(Exception):  # noqa: N818 (a refusal)

@@ -1,8 +1,8 @@
 """Computes a state machine's digest independently, to check the one that the server maintains.
 
-At each commit to the tree, it recomputes the checksum of every changed record. The journal stores
-its rows in blocks. Its last, partial block is not stored in a table until it is read, so that block
-is taken from the in-memory ``JournalTail``.
+At each commit to the tree, ``LiveDigest`` recomputes the checksum of every changed record. The
+journal stores its rows in blocks. The newest block may be incomplete and not yet stored in a table,
+so it is taken from the in-memory ``JournalTail``.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class LiveDigest:
         self._sum = machine.digest
         self._tail = machine._tail
         self._partial = _keyed(self._tail)
-        """The key of the journal's partial block, and its contribution to ``_sum``."""
+        """The key of the journal's incomplete block, and that block's contribution to ``_sum``."""
         commit = env.commit
 
         def watched() -> None:

@@ -1,5 +1,7 @@
-"""Tests of the end of a simulation, where faults are first removed from only a majority of the
-servers. That majority must be able to make progress alone."""
+"""Tests of healing, the removal of faults at the end of a simulation.
+
+A majority of the servers, called the core, is healed first and must make progress alone.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ def test_a_bare_majority_will_do() -> None:
 
 
 def test_a_lost_disk_does_not_count() -> None:
-    """If one of three disks is wiped, the chosen set includes both other servers."""
+    """If one of three servers has its disk wiped, the core includes both other servers."""
     for number in range(6):
         cluster = _cluster(3, number)
         cluster.members[2].wipe()
@@ -64,7 +66,8 @@ def test_the_others_are_out_of_reach() -> None:
 
 
 def test_a_leader_deposed_in_peace_is_noticed() -> None:
-    """``healthy-leaders-stay`` fails if a healthy leader steps down, here after a faked pause."""
+    """The check ``healthy-leaders-stay`` fails if a healthy leader steps down. The test causes that
+    by telling every server that its process was stalled for 5 s."""
     cluster = _cluster(3, 0)
     settled = Settled(cluster)
     settled.check()

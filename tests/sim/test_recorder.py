@@ -1,4 +1,4 @@
-"""The recorder keeps enough of the client library's operations for the checkers to verify them."""
+"""``SessionRecorder`` records the client library's operations in enough detail to check them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from tests.sim.run import run_plan
 
 @pytest.mark.simulation
 def test_a_refused_read_is_compared_with_the_model():
-    """A wrong NoNode or NoAuth is reported, although the library's errors carry no revision."""
+    """The checker reports a read that failed with the wrong error, here NoAuth instead of NoNode.
+    It needs the read's revision for that, which the client library's exceptions do not carry."""
     clusters = []
     plan = Plan(1, nodes=1, clients=1, library_every=1, programs=("tree",), fault_ms=500)
     assert run_plan(plan, alter=clusters.append).problems == []

@@ -36,7 +36,8 @@ class PeerCalls:
         self._calls: dict[int, _Call] = {}
         """The unanswered calls by call number, oldest first."""
         self._stale_call = 1
-        """Calls below this number have waited since before the last ``expire``."""
+        """Calls with a lower number were made before the last run of ``expire``. The next run fails
+        them."""
         self._next_call = 1
 
     def ask(
@@ -48,11 +49,11 @@ class PeerCalls:
         *,
         as_leader: bool = False,
     ) -> None:
-        """Send a request to another server. ``done`` is called within twice CALL_MS_MAX. Raises
-        LimitError.
+        """Send a request to another server. Raises LimitError if too many are unanswered.
 
-        ``as_leader`` means that ``member`` is asked because it is the leader. Only such a request
-        may change anything.
+        ``done`` is called within twice CALL_MS_MAX, unless ``conn`` closes first. ``as_leader``
+        means that ``member`` is asked because it is the leader. All other requests must be
+        read-only.
         """
         if len(self._calls) >= CALLS_MAX:
             raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")
@@ -68,7 +69,7 @@ class PeerCalls:
             done(message.body if message.code == OK else from_code(message.code, message.message))
 
     def lost(self, conn: Connection) -> None:
-        """Forget the calls of a closed connection."""
+        """Forget the calls made for a client whose connection has closed."""
         for call in [call for call, it in self._calls.items() if it.conn is conn]:
             del self._calls[call]
 

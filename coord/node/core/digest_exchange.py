@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 class DigestExchange:
     """Shares this server's digest samples, and compares them with those of its peers.
 
-    ``alarm`` is set while the voters' digests differ and none has a majority.
+    A sample is the state digest at one log index. ``alarm`` is set while the voters' digests differ
+    and no digest has a majority.
     """
 
     def __init__(

@@ -8,7 +8,8 @@ from coord.model.limits import MIB, NODE_BYTES_IN_FLIGHT_MAX, NODE_WRITES_IN_FLI
 
 PROPOSALS_MAX: Final = 7 * NODE_WRITES_IN_FLIGHT_MAX
 PROPOSAL_BYTES_MAX: Final = 7 * NODE_BYTES_IN_FLIGHT_MAX
-"""Past either limit, new commands are dropped and their gateways send them again."""
+"""Once the queue reaches PROPOSALS_MAX commands or this many bytes, the leader drops new commands.
+The servers that submitted them send them again."""
 PROPOSAL_BATCH_BYTES_MAX: Final = 3 * MIB // 2
 """The limit on one proposed batch, which the event loop copies for the log and for each peer."""
 
@@ -21,7 +22,7 @@ class Proposals:
         self._bytes = 0
 
     def add(self, commands: list[bytes]) -> bool:
-        """Returns False if the queue is full."""
+        """Queue the commands. If the queue is full, add none and return False."""
         if len(self.commands) >= PROPOSALS_MAX or self._bytes >= PROPOSAL_BYTES_MAX:
             return False
         self.commands.extend(commands)

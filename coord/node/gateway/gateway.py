@@ -38,7 +38,7 @@ class AdminService(Service, Protocol):
     """Serves administrative requests. ``coord.node.admin`` implements it."""
 
     def on_account_change(self, applied: Applied) -> None:
-        """Answer the request for an applied change of the accounts."""
+        """Reply to the client that requested this change to users, roles or tokens."""
 
     def lost(self, conn: Connection) -> None:
         """Forget the requests of a closed connection."""
@@ -63,7 +63,8 @@ class Gateway:
         self.scheduler = context.scheduler
         self.replies = context.replies
         self.reports = JobQueue(context.scheduler)
-        """Serializes the jobs of monitoring requests, which scan all connections or sessions."""
+        """Runs the jobs of monitoring requests one at a time. Such a job scans all connections or
+        sessions."""
         self.audit = audit
         self.draining = False
         self._events = context.events
@@ -136,8 +137,8 @@ class Gateway:
         if conn.pause_reasons & int(Pause.CONGESTED):
             self._queues.drained(conn)
             if conn.paused and conn.phase is Phase.ATTACHED:
-                # The server reads no pings from a paused connection. The drained socket shows that
-                # the client is alive, so count that as a session heartbeat.
+                # The server reads no pings from a paused connection. The client has just read its
+                # replies and so is alive. Count that as a session heartbeat.
                 self.liveness.heard(conn.session)
             self.replies.resume(conn, Pause.CONGESTED)
 

@@ -1,7 +1,8 @@
-"""Maintenance at fixed indexes: ends journal blocks, checkpoints sessions, drops old records.
+"""Keeps stored history within its limits, checkpoints sessions and forgets ended ones.
 
-A block holds the journal rows of 64 consecutive entries. Maintenance depends only on the log, so
-all replicas keep the same records.
+The journal is stored and dropped in blocks, each with the rows of 64 consecutive entries. This
+maintenance runs at the end of a block. It depends only on the log, so all replicas keep the same
+records.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ from coord.store.tables.sessions import session_key
 
 _CHECKPOINT_MASK: Final = SESSION_FOLD_ENTRIES - 1
 _FORGOTTEN_MAX: Final = 1_000
-"""The most records of ended sessions that are deleted at the end of one block. Deletion keeps up,
-because a block of closes and expiries can end only 64 sessions."""
+"""The most records of ended sessions that are deleted at the end of one block. This is far above
+the rate at which closes and expiries add records, which is at most 64 per block."""
 EARLY_TRIM_LEVEL: Final = 2
 """From this feature level, history that is an eighth over its size limit is trimmed at the end of
 the current block, without waiting for the next regular session checkpoint."""
@@ -105,8 +106,8 @@ def _trim(ctx: ApplyContext) -> Steps[None]:
 
 
 def _drop_block(ctx: ApplyContext) -> Steps[None]:
-    """Delete the oldest block. Its records are not verified here, but their stored checksums are
-    subtracted from the state digest, so a corrupt checksum leaves the digest wrong."""
+    """Delete the oldest block. Each record's stored checksum is subtracted from the state digest
+    without being verified, so a corrupt checksum leaves the digest wrong."""
     block = ctx.first_block
     start, stop = block_key(block), block_key(block + 1)
     while page := _journal_page(ctx, start, stop):

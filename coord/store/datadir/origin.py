@@ -1,8 +1,8 @@
 """Detects that a data directory has been copied.
 
-An old copy may lack entries that the server has acknowledged, and the server's vote could then
-cause committed entries to be lost. A directory moved while the server was stopped is safe. The
-files look the same in both cases, so the operator must decide.
+A server that starts from an old copy may lack entries that it has acknowledged, and its vote could
+then cause committed entries to be lost. It is safe to move a stopped server's directory to another
+file system, but the result looks like a copy, so the operator must say which it is.
 
 The file ``origin`` contains its own inode number and generation, a pair that a file system does not
 reuse. Nothing is detected without inode generations (overlayfs, ZFS), or if a whole volume is
@@ -29,7 +29,8 @@ _NAME: Final = re.compile(rb"\d+ \d+\n")
 
 
 def is_copy(directory: Path) -> bool:
-    """Whether ``origin`` names an inode other than its own. False if it is missing or malformed."""
+    """Whether the file ``origin`` records an inode other than its own. False if the file is missing
+    or malformed."""
     try:
         said, name = _look(directory)
     except OSError:
@@ -38,7 +39,7 @@ def is_copy(directory: Path) -> bool:
 
 
 def claim(directory: Path) -> None:
-    """Mark this directory as the original. A failure to write the file is ignored."""
+    """Mark this directory as the original, so that ``is_copy`` is False. Errors are ignored."""
     with suppress(OSError):
         said, name = _look(directory)
         if said == name:

@@ -2,8 +2,8 @@
 
 Revisions are fencing tokens, so the new cluster must start above every revision issued so far. A
 backup does not record what happened after it was taken, including earlier restores of the same
-file. The start is therefore derived from the wall clock, at a rate of revisions per second that no
-cluster reaches. A running cluster's revision thus stays below the one derived from the clock.
+file. The starting revision is therefore the wall-clock time multiplied by REVISIONS_PER_MS. No
+cluster writes that fast, so a running cluster's revision stays below that product.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from coord.model.limits import SESSION_FOLD_ENTRIES
 
 REVISIONS_PER_MS: Final = 1_024
 START_REVISION_MAX: Final = (1 << 53) - (1 << 47)
-"""The highest revision at which a restored cluster may start. This leaves 44 years at 100,000
-writes a second below 2^53, the limit of exact JSON integers. The revision derived from the clock
-reaches it in the year 2244."""
+"""The highest revision at which a restored cluster may start. From there, 100,000 writes a second
+take 44 years to reach 2^53, above which JSON numbers lose precision. ``clock_revision`` reaches
+this limit in the year 2244."""
 
 
 def clock_revision(wall_ms: int) -> int:
@@ -31,8 +31,9 @@ def start_revision(
     """The greater of ``clock_revision(wall_ms)`` and ``floor``, rounded up to the index of a
     session checkpoint.
 
-    ``source_wall_ms``: time of the source's newest write. Raises ConfigError if ``floor`` is out
-    of range, or if it is missing and the clock is demonstrably unusable.
+    The source is the data being restored, and ``source_wall_ms`` is the time of its newest write.
+    ``floor`` is the operator's ``--revision-floor``. Raises ConfigError if ``floor`` is out of
+    range, or if it is None and the clock is behind the source or too far in the future.
     """
     by_clock = clock_revision(wall_ms)
     if floor is None:

@@ -27,7 +27,8 @@ _CLOSE_FACTOR: Final = 16
 
 
 class Overlay:
-    """The changes to one table. "Below" refers to the table without these changes."""
+    """The changes to one table. The ``below`` argument of its methods scans the underlying table,
+    which lacks these changes."""
 
     __slots__ = ("created", "gaps", "hidden", "records", "size")
 
@@ -36,12 +37,14 @@ class Overlay:
         self.size = 0
         """Bytes of the keys and records."""
         self.hidden: set[bytes] = set()
-        """Keys below that were deleted. They may have been created again since."""
+        """The keys of the underlying table that were deleted. The overlay may have created them
+        again since."""
         self.created: list[bytes] = []
-        """The sorted keys that have a record in the overlay and are missing or hidden below."""
+        """The sorted keys that have a record in the overlay, and are either absent from the
+        underlying table or in ``hidden``."""
         self.gaps: list[tuple[bytes, bytes]] = []
-        """Sorted ranges in which every key below is hidden, so that scans can skip them. The list
-        need not be complete."""
+        """Sorted key ranges in which all of the underlying table's keys are in ``hidden``, so that
+        scans can skip them. The list need not be complete."""
 
     def copy(self) -> Overlay:
         """An overlay that later changes to this one do not affect."""
@@ -63,8 +66,8 @@ class Overlay:
         if created:
             _insert(self.created, sorted(created))
         if deleted:
-            # A key that was created and deleted within the overlay leaves no deletion marker. Locks
-            # and queues would otherwise fill their parent's range with markers.
+            # A key that was created and deleted within the overlay leaves no deletion marker. The
+            # short-lived znodes of locks and queues would otherwise leave many markers behind.
             transient = _remove(self.created, sorted(deleted)) - self.hidden
             for key in transient:
                 del records[key]

@@ -1,7 +1,7 @@
 """Sends the changed pages of an unsynced file to the disk in the background.
 
-Otherwise they collect until Linux writes them all at once, after 30 s or when any process calls
-sync. Log commits on the same disk then wait for hundreds of milliseconds.
+Without this writeback, dirty pages accumulate until Linux writes them all at once, after 30 s or
+when any process calls sync. Log commits on the same disk then wait for hundreds of milliseconds.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ class Writeback:
 
     def __init__(self, file: Path) -> None:
         self.expected_bytes = 0
-        """The approximate size of the next commit, or 0 if none was announced. Callers announce
-        commits that are worth writing back even if they do not grow the file."""
+        """The approximate size of the next commit, or 0 if the caller has not set it. Without it,
+        only the growth of the file is noticed, and not writes to reused pages."""
         self._file = file
         self._lock = Lock()
         self._thread: Thread | None = None
@@ -38,8 +38,8 @@ class Writeback:
         self._is_following = False
         self._committed_size = self._sent_size = self._size()
         self._reused_bytes = 0
-        """Bytes written to reused pages. These can be anywhere, so their writeback covers the whole
-        file."""
+        """An estimate of the bytes that commits have written over existing pages instead of
+        appending. Their offsets are unknown, so writing them back covers the whole file."""
 
     def before_commit(self) -> None:
         """If the commit will be long, write back the file's new pages while it runs."""
@@ -59,8 +59,9 @@ class Writeback:
                 self._start()
 
     def is_busy(self) -> bool:
-        """Whether earlier commits are still being written back. This becomes False after
-        WRITEBACK_WAIT_S, because a large file can take much longer than callers should wait."""
+        """Whether earlier commits are still being written back. Returns False once WRITEBACK_WAIT_S
+        has passed since the last request for writeback, even if it is unfinished, so that callers
+        do not wait long for a large file."""
         return self._thread is not None and time.monotonic() < self._due_s
 
     def _size(self) -> int:

@@ -15,19 +15,23 @@ from coord.model.steps import Steps
 class AclLoader:
     """Decodes long ACLs in steps, for all readers of one tree.
 
-    Long ACLs are decoded one at a time: every waiting request works on the ACL requested first.
-    Concurrent requests therefore decode an ACL only once, and at most one ACL is partly decoded.
+    Long ACLs are decoded one at a time. Each waiting request spends its steps on decoding the ACL
+    that was requested first, until its own ACL is done. Concurrent requests therefore decode an ACL
+    only once, and at most one ACL is partly decoded.
     """
 
     def __init__(self) -> None:
         self._bytes = 0
-        """The cost, in bytes, of the ACLs checked since ``load`` last reset it and yielded."""
+        """The cost of the ACL checks since ``load`` last reset this counter, as an equivalent
+        number of bytes decoded. ``load`` yields when it exceeds STEP_BYTES."""
         self._last = b""
-        """The previous ACL, if it was at most 1 KiB. Neighbouring znodes usually share an ACL."""
+        """The ACL of the previous ``load``, if it was at most 1 KiB. Neighbouring znodes usually
+        share an ACL, and a repeat is not charged for decoding again."""
         self._loads: dict[bytes, Iterator[bool]] = {}
 
     def load(self, packed: bytes) -> Steps[None]:
-        """Prepare a stored ACL in steps, so that a check made directly afterwards is quick."""
+        """Decode and cache a stored ACL in steps, so that a permission check made directly
+        afterwards is quick."""
         if len(packed) <= UNPACED_BYTES_MAX:
             return
         self._bytes += max(0 if packed == self._last else loading_bytes(packed), len(packed) >> 5)

@@ -17,13 +17,14 @@ DECODE_WEIGHT: Final = 1 * KIB
 """The work of decoding one change, as the equivalent number of bytes read."""
 KEPT_ROWS_MAX: Final = 64
 KEPT_BYTES_MAX: Final = 64 * MIB
-"""The size limit of the cache. The most recently used row is kept even if it is larger."""
+"""The size limit of the ``RecentDeletes`` cache. The most recently used row is kept even if it
+alone exceeds the limit."""
 _ITEM_BYTES: Final = 150
 """The memory overhead of one item in ``LastAcls.found``, excluding the ACL and the path."""
 
 
 class LastAcls:
-    """The packed ACLs of the znodes that one entry deleted.
+    """The last ACLs, in their stored encoding, of the znodes that one log entry deleted.
 
     Decoding an entry that ends a session with many ephemeral znodes takes about 200 ms. The entry's
     changes are therefore split into pieces, and only those that mention a requested path are
@@ -35,10 +36,11 @@ class LastAcls:
         self.size = len(row.tail) + len(row.extra)
         """An estimate of the memory in use."""
         self.found: dict[str, bytes] = {}
-        """The packed ACLs found so far. A path's ACL is final only after a search for that path."""
+        """The ACLs found so far, by path. Use an ACL only after a search for its path has finished,
+        because a piece that is not decoded yet may delete the path again."""
         self._pieces: dict[int, list[bytes]] = {}
-        """For each of the row's journal records that matched a search, its pieces that are not
-        decoded yet. The key is the record's number within the row."""
+        """The pieces that are not decoded yet, by record number. A large row's changes span several
+        journal records, and only those that matched a search are kept here."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """Whether a search must decode every piece instead of stopping at the first match. A
         transaction that also creates znodes may delete a path twice, and the last delete counts."""
@@ -47,8 +49,8 @@ class LastAcls:
         """If the entry deleted ``path``, add the znode's ACL to ``found``. Yields the amount of
         work done in each step (see STEP_WORK).
 
-        Entries may be applied between steps, but the caller must stop if this entry's history is
-        dropped meanwhile.
+        The server may apply more entries between steps. If that removes this entry from the
+        retained history, the caller must abandon the search.
         """
         pattern = b"" if self._must_decode_all else search_pattern(path.encode())
         for number in range(self.row.spilled or 1):
@@ -93,8 +95,8 @@ class RecentDeletes:
     def search(
         self, new_journal: Callable[[], history.JournalReader], path: str, revision: int
     ) -> Iterator[int]:
-        """Run ``LastAcls.search`` on a revision. If the revision has a journal row, the result is
-        then in ``kept[revision]``."""
+        """Run ``LastAcls.search`` for the entry at ``revision``. When the generator ends, the
+        result is in ``kept[revision].found``, unless the journal has no row for that revision."""
         deleted = self.kept.get(revision)
         if deleted is None:
             journal = new_journal()

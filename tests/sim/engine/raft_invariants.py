@@ -45,7 +45,8 @@ def check_node(raft: Raft) -> None:
         raise InvariantViolation(
             "durable-within-log", f"durable {log.stable}, handed {log.handed}, last {last}"
         )
-    # While a snapshot is being installed, the storage already holds the new log.
+    # While a snapshot is being installed, storage already holds the log that follows the snapshot,
+    # so the term of ``last`` cannot be read from there.
     known = log.last_term if raft.installing else log.term(last)
     if log.last_term > raft.term or known != log.last_term:
         raise InvariantViolation(
@@ -155,8 +156,8 @@ class _View:
         self.matches: dict[Key, Index] = {}
         self.ticks = 0
         self.moved = 0
-        """The last tick at which the leader had no pending entries, or at which the lower of its
-        commit and durable indexes advanced."""
+        """The last tick at which the leader made progress, meaning that min(commit index, durable
+        index) advanced or had reached the end of its log."""
         self.mark = Index(0)
         self.handover = 0
         """The number of consecutive ticks that the leader has spent in a leadership transfer."""
@@ -423,9 +424,9 @@ class ClusterChecker:
 
     def _check_commit(self, key: Key, view: _View, raft: Raft) -> None:
         log, commit = raft.log, raft.log.commit
-        # A leader advances its commit index by counting replicas. The first node to know of a
-        # commit must have counted too, even if it no longer leads. Counting is safe only for an
-        # entry of its own term (Raft §5.4.2).
+        # A leader commits by counting replicas. So did the first node to learn of a commit, even if
+        # that node is not the leader, because nobody could have told it. Counting is safe only for
+        # an entry of the node's current term (Raft §5.4.2).
         if raft.is_leader or commit > self.committed_to:
             require(
                 log.term(commit) == raft.term,

@@ -1,4 +1,8 @@
-"""Validates the ACLs in a connection's writes, and expands their ``auth`` entries."""
+"""Validates the ACLs in a connection's writes, and expands their ``auth`` entries.
+
+As in ZooKeeper, an ACL entry with the scheme ``auth`` stands for the identities that the client has
+authenticated with.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +55,8 @@ def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, 
 
 
 def has_only_open_acls(request: Any) -> bool:
-    """Whether ``with_acls_resolved`` has nothing to do, as for most writes."""
+    """Whether the write sets no ACL other than OPEN, so that ``with_acls_resolved`` can be skipped.
+    This is true of most writes."""
     if type(request) is not rq.Multi:
         return bool(getattr(request, "acl", OPEN) == OPEN)
     return all([getattr(it, "acl", OPEN) == OPEN for it in request.operations])  # noqa: C419

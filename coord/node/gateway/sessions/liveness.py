@@ -51,8 +51,8 @@ class Liveness:
         self._spaces = spaces
         self.expiry: LeaderExpiry = LeaderExpiry(context, spaces, self._confirmed)
         self.is_cut_off = False
-        """Whether the leader has not acknowledged this server's heartbeats for so long that a reply
-        to a ZooKeeper ping could report an expired session as alive."""
+        """Whether no leader has acknowledged this server's heartbeats for half the grace period. A
+        reply to a ZooKeeper ping could then report an expired session as alive."""
         self.controls: Counter[int] = Counter()
         """Sessions opened, attached, closed and expired in the cluster, by the command's kind."""
         self._contacts: dict[int, int] = {}
@@ -68,9 +68,10 @@ class Liveness:
     def heard(self, session: int) -> None:
         """Count a request as a heartbeat of its session.
 
-        This is a hot path, so it reads no clock and records only the first request since the last
-        batch. The recorded time is early by less than BATCH_INTERVAL_MS + TICK_MS. Only ``ping``
-        records the exact time, because clients derive the validity of their locks from pings.
+        This is a hot path, so it uses the cached ``now_ms`` and records only the first request
+        since the last batch. The recorded time may precede the session's latest request by up to
+        BATCH_INTERVAL_MS + TICK_MS. Only ``ping`` records the exact time, because a client relies
+        on its locks for one session timeout after a ping.
         """
         if session not in self._contacts:
             self._contacts[session] = self.now_ms
@@ -153,8 +154,8 @@ class Liveness:
         self.expiry.deactivate()
 
     def on_control(self, applied: Applied) -> None:
-        """Count an applied entry that opens, attaches or ends a session, and pass it to
-        ``expiry``."""
+        """Handle an applied entry that opens, attaches or ends a session. If it succeeded, count it
+        in ``controls`` and pass it to ``expiry``."""
         if applied.code != 0:
             return
         self.controls[applied.kind] += 1
