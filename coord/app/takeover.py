@@ -126,7 +126,7 @@ class Takeover:
         }
 
     def before_input(self) -> None:
-        """Ignored: a stall matters only to a running node."""
+        """Do nothing. Only a running node needs to detect that its process was stalled."""
 
     def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """Ignored: the transport reports live links again when the node starts."""

@@ -1,8 +1,8 @@
 """Encodes the records in the Raft log's LMDB file: entry batches, and metadata (table ``meta``).
 
-A batch is one record. Its key is the first index (u64, big-endian) and its value is ``crc32 ‖ term
-‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read checks this CRC.
-It covers the key too, to detect data read from the wrong location.
+A batch is one record. Its key is the first index (u64, big-endian) and its value is
+``crc32 ‖ term ‖ kind ‖ count ‖ msgpack array of payloads``. LMDB has no checksums, so every read
+checks this CRC. It covers the key too, to detect data read from the wrong location.
 """
 
 from __future__ import annotations
