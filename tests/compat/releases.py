@@ -103,8 +103,12 @@ class Release:
         file.write_bytes(gzip.decompress((self.directory / name).read_bytes()))
 
     def unpack(self, name, directory):
-        directory.mkdir()
+        directory.mkdir(exist_ok=True)
         subprocess.run(["tar", "-xzf", self.directory / name, "-C", directory], check=True)
+        return directory
+
+
+FIRST_RELEASE = Release(PINNED / "0.1.0")
 
 
 def releases():

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import gzip
 import sys
 
 import pytest
 from click.testing import CliRunner
 
 from coord.cli.root import root
-from tests.cli.server.recorded import RELEASE, unpacked
+from tests.compat.releases import FIRST_RELEASE
 
 
 def run(*arguments):
@@ -20,7 +19,7 @@ def run(*arguments):
 @pytest.fixture
 def backup(tmp_path):
     """An intact backup."""
-    (tmp_path / "b").write_bytes(gzip.decompress((RELEASE / "backup.gz").read_bytes()))
+    FIRST_RELEASE.decompress("backup.gz", tmp_path / "b")
     return tmp_path / "b"
 
 
@@ -28,7 +27,7 @@ def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
     """Exit code 74 made an intact backup look lost."""
     (python := tmp_path / "python").touch()
     monkeypatch.setattr(sys, "executable", str(python))
-    for source in (backup, unpacked("stopped", tmp_path / "data")):
+    for source in (backup, FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path / "data")):
         done = run("verify", source)
         assert done.exit_code == 71
         assert f"cannot start {python}: Permission denied" in done.stderr
@@ -36,7 +35,7 @@ def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
 
 def test_verify_suggests_the_servers_of_a_dev_directory(tmp_path):
     """It suggested *.snapshot, which matches nothing there."""
-    server = unpacked("stopped", tmp_path / "node-1")
+    server = FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path / "node-1")
     assert run("verify", tmp_path).stderr.endswith(f"coord verify {server}\n")
 
 

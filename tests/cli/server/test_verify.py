@@ -14,8 +14,10 @@ from coord.cli.root import root
 from coord.model.errors import DirectoryInUseError
 from coord.store.datadir.lock import DirectoryLock, reading
 from coord.store.log.commit_floor import FLOOR_FILE
-from tests.cli.server.recorded import RELEASE, unpacked
+from tests.compat.releases import FIRST_RELEASE
 from tests.migrate.files import node, snapshot
+
+BACKUP = FIRST_RELEASE.directory / "backup.gz"
 
 
 def verify(*arguments):
@@ -33,7 +35,7 @@ def state_of(directory):
 
 def test_backups_are_described_or_their_damage_is_named(tmp_path):
     """One damaged file does not hide the others, and decides the exit code."""
-    data = gzip.decompress((RELEASE / "backup.gz").read_bytes())
+    data = gzip.decompress(BACKUP.read_bytes())
     contents = {"flipped": data[:9_000] + b"rot" + data[9_003:], "cut": data[:-1], "good": data}
     for name, content in contents.items():
         (tmp_path / name).write_bytes(content)
@@ -42,12 +44,7 @@ def test_backups_are_described_or_their_damage_is_named(tmp_path):
     assert done.exit_code == 74
     assert "SHA-256" in flipped["parts"][0]["problem"]
     assert "truncated" in cut["parts"][0]["problem"]
-    stats = [
-        znode["stat"]
-        for znode in json.loads(gzip.decompress((RELEASE / "backup.json.gz").read_bytes()))[
-            "znodes"
-        ].values()
-    ]
+    stats = [znode["stat"] for znode in FIRST_RELEASE.read("backup.json.gz")["znodes"].values()]
     assert good["intact"]
     assert good["tree"]["znodes"] == len(stats) + 1  # The record omits /zookeeper/config.
     assert good["tree"]["ephemerals"] == sum(bool(stat["ephemeral_owner"]) for stat in stats)
@@ -62,18 +59,18 @@ def restore(source, directory):
 
 def test_a_backup_compressed_with_gzip_is_verified_and_restored(tmp_path):
     """The new directory is intact too, before any server has used it."""
-    done = verify(RELEASE / "backup.gz", "--json")
+    done = verify(BACKUP, "--json")
 
     assert done.exit_code == 0
-    assert json.loads(done.stdout)["parts"][0]["path"] == str(RELEASE / "backup.gz")
-    assert restore(RELEASE / "backup.gz", tmp_path / "data").exit_code == 0
+    assert json.loads(done.stdout)["parts"][0]["path"] == str(BACKUP)
+    assert restore(BACKUP, tmp_path / "data").exit_code == 0
     assert verify(tmp_path / "data").exit_code == 0
 
 
 @pytest.mark.parametrize("cut", ["before compression", "after compression"])
 def test_damage_in_a_compressed_backup_names_that_file(tmp_path, cut):
     """The temporary copy is of no use to the reader."""
-    packed, path = (RELEASE / "backup.gz").read_bytes(), tmp_path / "cut.gz"
+    packed, path = BACKUP.read_bytes(), tmp_path / "cut.gz"
     is_inside = cut == "before compression"
     path.write_bytes(gzip.compress(gzip.decompress(packed)[:-1]) if is_inside else packed[:-1])
 
@@ -91,7 +88,7 @@ def test_a_file_that_cannot_be_unpacked_is_not_called_damaged(tmp_path, monkeypa
 
     for path, remedy in [
         (tmp_path / "backup.xz", "decompress it first"),
-        (RELEASE / "backup.gz", "TMPDIR"),
+        (BACKUP, "TMPDIR"),
     ]:
         done = verify(path)
         assert done.exit_code == 71
@@ -118,7 +115,7 @@ def test_an_export_is_checked_as_one(tmp_path):
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 def test_a_directory_is_not_changed(tmp_path, ending):
     """Not even by creating a missing lock or commit floor."""
-    unpacked(ending, tmp_path)
+    FIRST_RELEASE.unpack(f"{ending}.tar.gz", tmp_path)
     if ending == "killed":
         (tmp_path / "lock").unlink(missing_ok=True)
         (tmp_path / "log" / FLOOR_FILE).unlink()
@@ -131,7 +128,9 @@ def test_a_directory_is_not_changed(tmp_path, ending):
 
 def test_a_damaged_log_is_named(tmp_path):
     """With the command that repairs it."""
-    (unpacked("stopped", tmp_path) / "log" / "data.mdb").write_bytes(bytes(8_192))
+    (FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path) / "log" / "data.mdb").write_bytes(
+        bytes(8_192)
+    )
     done = verify(tmp_path)
     assert done.exit_code == 74
     assert "log/data.mdb" in done.stdout
@@ -140,7 +139,7 @@ def test_a_damaged_log_is_named(tmp_path):
 
 def test_a_server_and_verify_exclude_each_other(tmp_path):
     """Each error names who holds the directory."""
-    with DirectoryLock(unpacked("stopped", tmp_path)):
+    with DirectoryLock(FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path)):
         done = verify(tmp_path)
     assert done.exit_code == 75
     assert "in use by process" in done.stderr
