@@ -114,8 +114,8 @@ class DirectFile:
     def result(self) -> OSError | None:
         """Collect the completed write and return its error, or None if it succeeded."""
         assert self._expected, "a write has begun"
-        self._checked(self._getevents, self._context, 1, 1, self._outcome, None)
         expected, self._expected = self._expected, 0
+        self._checked(self._getevents, self._context, 1, 1, self._outcome, None)
         written = _EVENT.unpack(self._outcome)[2]
         if written < 0:
             return OSError(-written, os.strerror(-written))

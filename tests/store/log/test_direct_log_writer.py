@@ -3,6 +3,7 @@ written in between."""
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -218,6 +219,25 @@ def test_a_thread_where_there_is_nothing_better(
     assert [type(writer) for writer in writers] == [ThreadLogWriter] * 5
     for writer in writers:
         writer.close()
+    env.close()
+    loop.close()
+
+
+@pytest.mark.parametrize("refused", [0, 2, 3], ids=["io_setup", "io_getevents", "io_submit"])
+def test_a_thread_where_a_system_call_is_refused(tmp_path, monkeypatch, refused):
+    """A container can forbid any of them. The server must still start, and leak no file."""
+    monkeypatch.setattr("coord.store.engine.file_system.kind_of", lambda _: "ext4")
+    calls = list(direct_io._CALLS[platform.machine()])
+    calls[refused] = -1  # No system call has this number.
+    monkeypatch.setitem(direct_io._CALLS, platform.machine(), tuple(calls))
+    loop, env = SelectLoop(), lmdb_log_env(tmp_path / "log", sync=True)
+    open_before = set(Path("/proc/self/fd").iterdir())
+
+    writer = writer_of(RaftLog(env), loop.post, loop.watch, direct=True)
+    writer.close()
+
+    assert type(writer) is ThreadLogWriter
+    assert set(Path("/proc/self/fd").iterdir()) <= open_before
     env.close()
     loop.close()
 
