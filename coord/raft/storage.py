@@ -17,9 +17,8 @@ class Storage(Protocol):
     def initial_state(self) -> tuple[HardState, Membership, SnapshotMeta | None]:
         """The hard state, the newest appended membership, and the compaction marker.
 
-        The marker gives the index and term of the entry that precedes ``first_index``. It also has
-        a committed configuration, which is the one in force at that entry or a later one. The
-        marker's other fields are unused.
+        The marker gives the index and term of the entry that precedes ``first_index``. The marker's
+        membership is committed, and may be newer than that entry. Its other fields are unused.
         """
         ...
 

@@ -403,7 +403,8 @@ class Cluster:
         ]
 
     def _in_force(self) -> list[Member]:
-        """Return the members of the current membership. A removed server need not catch up."""
+        """Return the members according to the running server with the highest commit index. The
+        checks use this to skip removed servers, which may never catch up."""
         running = [m.node.raft for m in self.running() if m.node is not None]
         membership = max(running, key=lambda raft: raft.commit).membership
         return [self.members[member.id] for member in membership.members]

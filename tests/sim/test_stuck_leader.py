@@ -1,7 +1,8 @@
-"""A leader whose disk hangs is replaced in time. A leader stays if no member has free space.
+"""Tests that a leader whose disk hangs is replaced within a deadline, and that a leader with a full
+disk keeps leading if no other member has free space.
 
 These tests run in virtual time, so a busy machine cannot affect their deadlines.
-``tests/disk_errors`` hangs the disks of real processes without asserting times.
+``tests/disk_errors`` hangs the disks of real processes, but sets no deadlines.
 """
 
 from __future__ import annotations

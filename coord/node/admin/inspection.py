@@ -185,7 +185,8 @@ class Inspector:
         )
 
     def _usage(self) -> dict[str, list[int]]:
-        """[highest use, limit] by the name of the limit."""
+        """Map the name of each limit to [current use, limit]. For a limit per session or per
+        connection, the use is that of the session or connection that uses the most."""
         context = self._context
         settings, sessions = context.settings, context.store.machine.sessions
         ephemerals = max((row.ephemerals for row in sessions), default=0)

@@ -330,7 +330,8 @@ class Admin:
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
-            self._features.require_upgraded(leader)  # An older leader lacks this operation.
+            # A leader that runs an older release lacks this operation.
+            self._features.require_upgraded(leader)
         self.calls.ask(conn, leader, request, done, as_leader=True)
 
     def lost(self, conn: Connection) -> None:

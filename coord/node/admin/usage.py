@@ -72,7 +72,8 @@ def usage_page(
 
 
 class _Page:
-    """Adds up sizes by path. A znode below the depth limit counts for its ancestor at the limit."""
+    """Adds up sizes by path. A znode that is deeper than the requested depth is added to its
+    ancestor at that depth."""
 
     def __init__(
         self, reader: Callable[[], TreeReader], root: str, depth: int, who: authorization.Who
@@ -107,7 +108,8 @@ class _Page:
         """Count the history after revision ``since`` and up to ``until``, skipping the first
         ``skip`` changes of revision ``since`` + 1. Return the next page's cursor, or None if this
         is the last."""
-        # Leave out changes made while this page is built, for which ``_readable`` may be outdated.
+        # Stop at the current revision. A later write could change an ACL, and so make the results
+        # that are cached in ``_readable`` wrong.
         last = min(until, self._reader().revision)
         while True:
             journal = self._reader().journal()

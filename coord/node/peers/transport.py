@@ -336,9 +336,9 @@ class PeerTransport:
     async def _dial_once(self, peer: NodeId, dialler: _Dialler, turn: int) -> bool:
         """Dial the peer and wait until the link closes. Returns whether the handshake succeeded.
 
-        The address is looked up and resolved for each attempt, because either result may change.
-        ``turn`` counts failed attempts. It rotates through the peer's addresses, and through the IP
-        addresses of each.
+        Each attempt gets the peer's addresses from the roster and resolves the host name again,
+        because both can change. ``turn`` is the number of failed attempts, and selects which
+        address to try and which of its IP addresses.
         """
         link, host = PeerLink(self, peer), ""
         addresses = self._roster.addresses(peer)

@@ -191,8 +191,9 @@ class BehindTable:
             records[key] = record
             if added + removed >= STEP_BYTES:
                 break
-        # This equals the sum of ``mix64`` over the new checksums minus that over the old ones.
-        # Factoring out FACTOR saves a big-integer multiplication per record.
+        # Each record adds crc² + FACTOR · crc to the state digest (see ``digest.mix64``).
+        # ``squares`` and ``sums`` total the two terms, for the new records minus the old ones, so
+        # that the slow multiplication by FACTOR is done once instead of once per record.
         part.digest, part.added, part.removed = squares + FACTOR * sums, added, removed
         return part, done
 
