@@ -8,7 +8,7 @@
 #   make lint types       static checks only; make format applies automatic fixes
 #   make docs             the documentation site, in build/site
 #   make system-deps      install the system packages that the tests need (Debian, as root)
-#   make clean            remove everything that the targets created
+#   make clean            remove .venv, builds and caches; keeps the data in .coord
 #
 # PYTHON=python3.12 selects the interpreter, VENV=dir the environment's directory.
 # The top of the Makefile also lists the targets for long tests, builds and benchmarks.
@@ -84,7 +84,7 @@ unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-lowest test-newest test-all check lint types format imports fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-lowest test-newest test-all check lint types format fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
