@@ -1,7 +1,7 @@
 """Workloads that use the client library's watches, locks and elections.
 
-On a healthy cluster, each round ends in bounded time and sends at least one request. A client that
-makes no progress therefore indicates a bug.
+On a healthy cluster, each call of a workload's ``turn`` ends in bounded time and sends at least one
+request. A client that makes no progress therefore indicates a bug.
 """
 
 from __future__ import annotations
@@ -131,8 +131,8 @@ def _packed(stat: Stat | None) -> bytes | None:
 
 
 class Holder:
-    """Contends for a lock or leadership. While it has the hold, it records the times at which it
-    believes so, and sometimes makes a write with the hold's guard."""
+    """Contends for a lock or leadership. After acquiring it, the client records the times at which
+    it believes that it still holds it, and sometimes makes a write with the hold's guard."""
 
     def __init__(self, owner: AppClient, stream: random.Random) -> None:
         self._owner = owner

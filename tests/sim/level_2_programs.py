@@ -1,5 +1,5 @@
 """Simulated clients that use feature level 2: ``Bulk`` sends large requests, and ``User`` logs in.
-``rare_paths`` lowers the server's size thresholds, so modest requests count as large."""
+The module ``rare_paths`` lowers the server's size thresholds, so modest requests count as large."""
 
 from __future__ import annotations
 
@@ -38,17 +38,17 @@ USERS: Final = ("ann", "bob")
 
 
 def setup(programs: tuple[str, ...]) -> list[Intent]:
-    """Return the requests that create the znodes needed by ``Bulk`` and ``User``, for whichever of
-    the two ``programs`` names."""
+    """Return the requests that create the znodes needed by ``Bulk`` and ``User``, if ``programs``
+    contains "bulk" or "user" respectively."""
     paths = {"bulk": (WIDE,), "user": TEAM_PATHS}
     return [create(path) for name in paths if name in programs for path in paths[name]]
 
 
 class Bulk:
-    """Creates, changes, lists and deletes groups of ephemeral znodes, and closes their sessions.
+    """Creates, changes, lists and deletes groups of ephemeral znodes, and closes its session.
 
-    If ``entry_bytes`` is set, it also writes null data, long names, and values that exceed a log
-    entry of that size.
+    ``entry_bytes`` is the size limit of a log entry. Unless it is 0, the client also writes null
+    data, long names, and values that are too large for one entry.
     """
 
     def __init__(self, name: str, stream: random.Random, entry_bytes: int) -> None:
@@ -56,7 +56,7 @@ class Bulk:
         self._stream = stream
         self._entry_bytes = entry_bytes
         self._groups: list[list[str]] = []
-        """The groups of znodes that probably exist. If one does not, a transaction fails
+        """The groups of znodes that probably exist. A transaction on a missing group fails
         harmlessly."""
         self._made = 0
         self._closing = False
@@ -126,7 +126,8 @@ class User:
         self._closing = False
 
     def login(self) -> tuple[str, str]:
-        """Choose a (scheme, credential), usually one of the last two that the operator issued."""
+        """Choose a (scheme, credential), usually one of the two that the simulated administrator
+        created most recently."""
         known = [("digest", f"{USERS[0]}:guess")]
         for request in self._history.account_requests:
             asked = request.arguments

@@ -117,7 +117,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         """Make this the running loop inside a ``with`` block, for example to deliver received
         bytes.
 
-        Raises AssertionError if a callback has failed, so that a bug does not look like an outage.
+        Raises AssertionError if a callback has raised an exception. A bug in the client could
+        otherwise be mistaken for an outage of the cluster.
         """
         before = events._get_running_loop()
         events._set_running_loop(self)

@@ -68,7 +68,8 @@ class Applier:
         on_progress: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """``wake`` has the driver call ``run``. ``on_progress`` is called after each batch."""
+        """``wake`` asks the Raft driver to call ``run``. ``on_progress`` is called after each
+        batch."""
         self.raft = raft
         self._store = store
         self._loop = loop
@@ -198,7 +199,8 @@ class Applier:
             self.wake()
 
     def _poll(self) -> None:
-        """Set a timer to check the flush thread. Sleeping in the job would delay new entries."""
+        """Set a timer to check the flush thread. If the job slept instead, newly committed entries
+        would wait for it to wake up."""
         if not self._is_poll_due:
             self._is_poll_due = True
             self._loop.call_later(FLUSH_POLL_MS, self._end_poll)

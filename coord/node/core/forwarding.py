@@ -1,4 +1,4 @@
-"""Sends commands to the leader in batches, through the local driver or a peer link.
+"""Sends commands to the leader in batches, or proposes them if this server is the leader.
 
 Delivery is best effort, so each client connection keeps its commands until this server has applied
 them. They are resent, in each session's order, when the leader changes, reconnects or refuses them,
@@ -44,7 +44,8 @@ class Forwarder:
         self._driver = driver
         self._loop = loop
         self.commands: list[bytes] = []
-        """The commands for the driver's next flush. Invariant: a flush is due if there are any."""
+        """The commands for the next call of ``flush``. Invariant: if there are any, the Raft driver
+        has been woken, which leads to that call."""
         self._unapplied = unapplied
         self._resend_due = False
         self._awaits_backlog = False
@@ -54,13 +55,14 @@ class Forwarder:
         self.resends = 0
 
     def forward(self, command: bytes) -> None:
-        """Send one command with the next flush."""
+        """Queue one command for the next call of ``flush``."""
         if not self.commands:
             self._driver.wake()
         self.commands.append(command)
 
     def flush(self) -> None:
-        """Send the queued commands to the leader. If none is known, a later resend covers them."""
+        """Send the queued commands to the leader. If no leader is known, drop them. They are resent
+        when a leader becomes known."""
         if not self.commands:
             return
         batch, self.commands = self.commands, []

@@ -120,9 +120,9 @@ class SpaceTracker:
         return self._is_majority(lambda voter: has_space.get(voter, if_silent))
 
     def is_history_in_the_way(self) -> bool:
-        """Whether this server leads a cluster that refuses writes, and would accept them if the
-        history were dropped. A majority must report that dropping it would help them. The leader
-        cannot infer that from its own disk, because another disk may be full of unrelated files."""
+        """Whether this server leads a cluster that refuses writes, and dropping the history would
+        free enough space on a majority of voters. The leader relies on their reports. It cannot
+        judge from its own disk, because another disk may be full of unrelated files."""
         if self._raft.leader != self._own_id or self._is_enough(if_silent=True):
             return False
         fit = {**self._fit_without_history, self._own_id: self.fits_without_history}

@@ -1,7 +1,7 @@
 """Resolves the host names of peers.
 
 If the first name server does not respond, a DNS lookup takes longer than the timeout of a
-connection attempt. The lookup cannot be cancelled, so it is kept for the next attempt.
+connection attempt. The lookup cannot be cancelled, so the next attempt reuses it.
 """
 
 from __future__ import annotations

@@ -138,7 +138,8 @@ def _transaction(ctx: ApplyContext, fields: list[Any], *, is_short: bool) -> Ste
 
 
 def _raise_feature_level(ctx: ApplyContext, level: int) -> None:
-    """Raise the feature level. A lower level is ignored. Reply body: (level in force,)."""
+    """Raise the cluster's feature level to ``level``, unless it is already at least that high. The
+    reply contains the resulting level."""
     if level > ctx.limits.feature_level:
         raise NewerFormatError(
             f"entry {ctx.index} raises the feature level to {level}, but this version supports"

@@ -30,8 +30,8 @@ _CONTENDER: Final = re.compile(rf"{CONTENDER}([0-9]{{10}})")
 
 
 def grant_released_locks(tree: Tree) -> None:
-    """Grant each lock that the current entry has released, by deleting both the lock's ``holder``
-    znode and a contender, to its next waiter.
+    """Grant each lock that the current entry has released to its next waiter. An entry releases a
+    lock by deleting both the lock's ``holder`` znode and a contender.
 
     Call this after the entry's own changes. A reply is rebuilt from the journal by pairing the
     entry's operations with its changes in order, so the grants must come last.

@@ -76,7 +76,8 @@ class Overlay:
         self.size = size
 
     def scan(self, below: Scan, start: bytes, stop: bytes | None) -> Rows:
-        """Records with start <= key < stop, ascending. Invalid after the next ``add``."""
+        """Iterate over the records with start <= key < stop, in ascending order. The iterator is
+        invalid after the next ``add``."""
         rows = self._around_gaps(below, start, stop) if self.gaps else below(start, stop)
         low, high = self._created_within(start, stop)
         return self._merge(rows, low, high, 1)

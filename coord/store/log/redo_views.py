@@ -93,7 +93,7 @@ class RedoView:
 
 
 class Committer(Protocol):
-    """The part of the environment that a write transaction needs."""
+    """The methods of ``RedoEnvironment`` that a write transaction needs."""
 
     def layers(self) -> Layers:
         """Copy the changes that are not checkpointed yet."""
@@ -121,7 +121,8 @@ class RedoWriter(RedoView):
         self._env = env
         self._release: Callable[[], None] | None = release
         self.changes: list[Any] = []
-        """Table, key and value (None: deleted) of each write so far."""
+        """The writes so far, as a flat list (table, key, value, table, …). The value None marks a
+        deletion."""
 
     def _under(self) -> ReadTxn:
         if self._txn is None:

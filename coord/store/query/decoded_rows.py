@@ -47,7 +47,8 @@ class DecodedRow:
         self._rest = changes
 
     def advance(self, budget: int) -> int:
-        """Decode more and return the cost: 1 for each change and for each KiB."""
+        """Decode changes until ``budget`` is spent or the row ends, and return the amount spent. A
+        change costs 1, plus 1 for each KiB of its records."""
         spent = 0
         for change in self._rest:
             self.changes.append(change)
@@ -63,7 +64,7 @@ class DecodedRow:
 
 
 def forget_rows(kept: dict[int, DecodedRow]) -> Iterator[None]:
-    """Empty the cache in steps. Freeing a full one takes 50 ms."""
+    """Empty the cache in steps, because freeing a full cache at once would block for 50 ms."""
     freed = 0
     for revision in list(kept):
         if freed >= FREED_AT_ONCE:

@@ -2,7 +2,7 @@
 
 Until the batch commits, its changes are in the table's ``fresh`` dictionary. A record in that
 dictionary has no checksum yet, so a record that changes often is checksummed only once per batch.
-It starts with a placeholder, such as ``NO_CRC``, so that its fields have the same offsets as on
+Its first bytes are a placeholder for the checksum, so that its fields have the same offsets as on
 disk.
 """
 

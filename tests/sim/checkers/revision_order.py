@@ -118,7 +118,8 @@ def _has_role(history: History, model: Model, op: Op) -> bool:
 
 
 def _plain(value: object) -> object:
-    """Convert lists to tuples recursively, so that the two compare equal."""
+    """Convert lists to tuples recursively, so that a list compares equal to a tuple with the same
+    items."""
     if isinstance(value, list | tuple):
         return tuple(_plain(item) for item in value)
     return value
@@ -164,7 +165,7 @@ def _told(op: Op, answer: Answer) -> bool:
 
 
 def _check_invoked(history: History, executed: Executed) -> list[str]:
-    """Each executed write must have been sent once by its session, with the same arguments.
+    """Each executed write must match exactly one request of its session, including the arguments.
 
     The exception is a close: a server may close a new session whose client left before it received
     the session id.

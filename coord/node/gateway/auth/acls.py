@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
 
 ADDED_ENTRY_BYTES: Final = 128
-"""The memory of an entry that the scheme ``auth`` adds, apart from its id."""
+"""The estimated memory of each ACL entry that expanding ``auth`` adds, excluding the entry's id."""
 
 
 def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, Any]:
     """Return the write with its ACLs in the form that the tree stores.
 
-    An invalid ACL is replaced by an error message, so that apply refuses the operation in log
-    order. The generator pauses after about ACL_ENTRIES_AT_ONCE entries. It raises TooLargeError as
-    soon as the ACLs exceed the size limit of a write, because the scheme ``auth`` can make a short
-    request grow a thousandfold.
+    An invalid ACL is replaced by an error message, so that the state machine refuses the operation
+    in log order. The generator pauses after about ACL_ENTRIES_AT_ONCE ACL entries. It raises
+    TooLargeError as soon as the ACLs exceed the size limit of a write, because the scheme ``auth``
+    can make a short request grow a thousandfold.
     """
     is_multi = type(request) is rq.Multi
     operations = list(request.operations) if is_multi else [request]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 READS_AT_ONCE: Final = 200
 BYTES_AT_ONCE: Final = 64 * KIB
 """A multiRead yields to the event loop after READS_AT_ONCE reads or this many bytes of results. A
-smaller one is answered immediately."""
+multiRead below both limits is answered immediately."""
 _RESULT_BYTES: Final = 100
 """The estimated size of a result in the reply, apart from its value or names."""
 
