@@ -1,4 +1,5 @@
-"""Chooses the majority that is healed first, and keeps the other servers unavailable.
+"""Chooses the majority of servers (the *core*) that is healed first when a run's faults end, and
+keeps the other servers unavailable.
 
 A cluster must make progress whenever a majority of its voters is running and connected. A run
 therefore heals a random majority, requires progress from it alone, and only then heals the rest.

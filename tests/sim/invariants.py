@@ -94,7 +94,8 @@ class Invariants:
         self.checker.stopped(member.key)
 
     def note_handed(self, key: Key, entries: list[LogSlice]) -> None:
-        """Count a truncation if the entries passed to the log writer overwrite earlier ones."""
+        """Count a truncation in ``reached`` if ``entries``, which are being passed to the log
+        writer, overwrite earlier entries."""
         self.reached["log cut off"] += entries[0].first <= self._handed.get(key, 0)
         self._handed[key] = entries[-1].last
 

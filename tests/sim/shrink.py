@@ -29,7 +29,7 @@ LEAST: Final[dict[str, tuple[Any, ...]]] = {
 }
 """The values to try, smallest first, for fields whose default is not the simplest value."""
 SHORTER: Final = (4, 2)
-"""Divisors: the shrinker tries to remove 1/4 of the fault phase, and then 1/2."""
+"""The shrinker tries to shorten the period of fault injection by 1/4, and then by 1/2."""
 
 
 class Budget(Exception):  # noqa: N818 (not an error: the best plan so far is the result)
@@ -37,8 +37,8 @@ class Budget(Exception):  # noqa: N818 (not an error: the best plan so far is th
 
 
 class Shrinker:
-    """Searches for the smallest plan whose failure has the same name (``naming.signature``) as the
-    original's. ``runs`` counts the plans tried."""
+    """Searches for the smallest plan that fails in the same way as the original, as judged by
+    ``naming.signature``. ``runs`` counts the plans tried."""
 
     def __init__(
         self,

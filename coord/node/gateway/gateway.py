@@ -105,12 +105,14 @@ class Gateway:
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether the leader has stopped acknowledging this server's heartbeats."""
+        """Whether the leader has stopped acknowledging the session heartbeats that this server
+        forwards."""
         return self.liveness.is_cut_off
 
     @property
     def is_read_only(self) -> bool:
-        """Whether this server serves reads without a quorum."""
+        """Whether this server is in read-only mode: it has lost the quorum but still serves
+        reads."""
         return self.liveness.is_read_only
 
     def open(self, link: ClientLink, codec: Codec, address: str) -> Connection:
@@ -124,7 +126,8 @@ class Gateway:
         return conn
 
     def receive(self, conn: Connection, items: Sequence[tuple[int, Any, int, int]]) -> None:
-        """Take the requests of one socket read, each as (xid, request, seq, acked)."""
+        """Handle the requests of one socket read, each as (xid, request, seq, acked). The client
+        has received the replies to its writes up to sequence number ``acked``."""
         self._events.on_requests()
         self.dispatcher.receive(conn, items)
 

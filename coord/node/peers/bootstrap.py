@@ -9,8 +9,8 @@ the same result. The first membership is the configured members with their incar
 cluster id is the hash of that membership. A bootstrap with any other set of data directories
 therefore gets another cluster id, and the two clusters reject each other. If an initial member
 crashes before it has stored the result, it finds its incarnation in the first membership after the
-restart and completes the same bootstrap. Any other empty server waits for the leader to add it as a
-learner.
+restart and completes the same bootstrap. An empty server whose incarnation is not in the first
+membership waits for the leader to add it as a learner.
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored from a backup. Those servers dial the initial members, so an empty server first waits for
@@ -178,8 +178,9 @@ def _bootstrap(
 def _new_cluster(
     initial_members: Mapping[NodeId, Hello], initial: Sequence[InitialMember]
 ) -> NewCluster:
-    # Older releases ignore publish_client, and all initial members must compute the same
-    # membership. The setting therefore takes effect only if every initial member supports it.
+    # ``publish_client=False`` keeps client addresses out of /zookeeper/config. Older releases
+    # ignore the setting, and all initial members must compute the same membership, so it takes
+    # effect only if every initial member supports it.
     has_older = any(
         initial_members[member.id].feature_level < PUBLISHING_LEVEL for member in initial
     )
@@ -279,7 +280,7 @@ class Bootstrapper:
         self._consider()
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """Forget the peer's hello, because it may return with another data directory."""
+        """Forget the peer's hello, because the peer may reconnect with another data directory."""
         self._hellos.pop(peer, None)
         self._consider()
 

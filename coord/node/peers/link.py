@@ -83,7 +83,8 @@ class PeerLink(asyncio.Protocol):
         self.standing = Standing.REFUSED
         self.address = "?"
         self.server_ids: frozenset[int] | None = None
-        """The servers that the peer's certificate may act as; None on a plaintext link."""
+        """The server ids that the peer's certificate allows it to claim; None on a plaintext
+        link."""
         self.tls_error: HandshakeError | None = None
         self.peer_is_stopping = False
         self.dropped = 0

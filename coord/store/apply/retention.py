@@ -63,7 +63,7 @@ def drop_history(ctx: ApplyContext, through: int) -> Steps[None]:
     """Drop the complete blocks that start at or before revision ``through``."""
     stop = min(block_of(through) + 1, block_of(ctx.index))
     if ctx.first_block < stop:
-        # A restart recovers sessions from journal rows, so checkpoint them before rows are dropped.
+        # A restart recovers sessions from journal rows, so checkpoint the sessions first.
         yield from _checkpoint_sessions(ctx)
         # ``end_block`` recomputes ``oldest_ms`` before the next trim. Computing it here could give
         # different results on different replicas, because the oldest block may be incomplete, and
@@ -146,8 +146,9 @@ def _oldest_ms(ctx: ApplyContext) -> int | None:
 
 
 def _purge_tombstones(ctx: ApplyContext, before: int, floor: int) -> Steps[None]:
-    """Delete the tombstones and replaced blobs that history no longer needs after its floor moves
-    from ``before`` to ``floor``. This takes steps, as one transaction may leave thousands."""
+    """Delete the tombstones and replaced blobs (large values stored apart from their znodes) that
+    are no longer needed once revisions ``before`` + 1 to ``floor`` leave the history. The work is
+    split into steps, because one transaction may leave thousands of them."""
     tree, table = ctx.tree, ctx.tables.graves
     for tombstone, record in in_pages(ctx, table, U64.pack(before + 1), U64.pack(floor + 1)):
         tree.tombstones.store(tombstone, None)
@@ -170,8 +171,8 @@ def in_pages(
 
 
 def _forget_ended(ctx: ApplyContext) -> None:
-    """Delete the records of ended sessions whose retention has elapsed. All sessions may have ended
-    at once, so any beyond _FORGOTTEN_MAX are left for later blocks."""
+    """Delete the records of ended sessions whose retention has elapsed. Very many can be due at
+    once, so any beyond _FORGOTTEN_MAX are left for later blocks."""
     table = ctx.tables.ended_order
     ctx.ended_due = None
     due: list[bytes] = []

@@ -124,7 +124,8 @@ def _drop_if_damaged(store: MemberStore, directory: Path) -> None:
 
 
 def _keep_one_snapshot(store: MemberStore) -> None:
-    """Take a snapshot, then delete the older ones and the log entries that it covers."""
+    """Take a snapshot, then delete all older snapshots and the log entries that the new one
+    covers."""
     outcomes: list[SnapshotMeta | BaseException] = []
     store.snapshots.attach(InlineWorker(lambda call: call()), None)
     store.snapshots.take(outcomes.append)
@@ -139,7 +140,7 @@ def _keep_one_snapshot(store: MemberStore) -> None:
 
 def _copy_log(log: Path) -> None:
     """Replace the log's LMDB file by a copy that has the same records and no free pages."""
-    # If a crash leaves this directory behind, the server removes it at startup.
+    # If a crash leaves the directory ``fresh`` behind, the server removes it at startup.
     fresh = log.with_name(log.name + ".new")
     copy = fresh / DATA_FILE
     fresh.mkdir(modes.SUBDIRECTORY)
@@ -153,7 +154,8 @@ def _copy_log(log: Path) -> None:
             shutil.copyfileobj(image, file)
         shutil.copymode(log / DATA_FILE, copy)
         sync_file(copy)
-        # Verification needs these two files to detect that the copy lacks a commit.
+        # These files record the log's newest transactions. Verification uses them to check that
+        # the copy has not lost any.
         for name in (REDO_FILE, FLOOR_FILE):
             (fresh / name).symlink_to((log / name).absolute())
         verify_log_in_child(fresh)

@@ -327,7 +327,8 @@ class MemoryEnvironment:
         """An injected disk fault. A StorageError fails every commit until it is cleared. Any other
         error fails only the next commit."""
         self.failed_commit_stays = False
-        """Whether a commit that fails once takes effect anyway, as it can on a real disk."""
+        """Whether the commit that ``commit_error`` fails takes effect anyway, as it can on a real
+        disk. This does not apply to a StorageError."""
         self.put_error: BaseException | None = None
         """An injected fault, such as a full map, that fails only the next put."""
 

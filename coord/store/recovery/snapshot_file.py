@@ -1,7 +1,8 @@
 """Reads and writes the snapshot file format, which backups also use.
 
-    0            the image: a compacted LMDB file, whole pages
-    image        descriptor (msgpack), zeros up to a page boundary
+    offset       content (a negative offset counts from the end of the file)
+    0            the image: the tree as a compacted LMDB file, in whole pages
+    image size   descriptor (msgpack), then zeros that pad the file to whole pages
     −48          magic "coordSN1", length of the image (u64)
     −32          SHA-256 of everything before
 
@@ -50,7 +51,7 @@ def seal_snapshot(image: bytes, metadata: TreeMetadata) -> bytes:
 
 
 def checksum_of(data: bytes) -> bytes:
-    """The SHA-256 stored at the end of a snapshot. It is not verified."""
+    """The SHA-256 stored at the end of a snapshot, without checking it against the contents."""
     return data[-_SHA_BYTES:]
 
 

@@ -8,9 +8,9 @@ effect, have no row. Row layout:
     0       4     length of the row
     4       8     index of the entry = revision
     12      16    wall_ms, log_ms
-    28      2     kind: operation number
+    28      2     kind: the command's opcode
     30      4     code of the outcome
-    34      24    session, seq, acked
+    34      24    session, seq, acked (the client has the replies up to this seq)
     58      1     number of separate records that hold the changes (keys: ``spill_key``)
     59      1     length of the address
     60      4     length of the extra part
@@ -53,7 +53,8 @@ CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
 """A change above this size is stored in a separate record instead of in its row. At feature level
 1, no change is that large."""
 ADDRESS_CHARS_MAX: Final = 63
-"""The longest address whose UTF-8 length always fits the row's one-byte field."""
+"""The most characters of a client address. Even at 4 bytes per character, its length fits the row's
+one-byte field."""
 
 _PATTERN_BYTES_MAX: Final = 1_024
 _SPILL_KEY: Final = struct.Struct(">QQ")
@@ -177,7 +178,8 @@ def _row(body: bytes, start: int) -> tuple[Row, int]:
 
 
 def changes_of(row: Row, read: Callable[[bytes], bytes]) -> list[ChangeRow]:
-    """The row's changes. ``read`` returns the body of a journal record, or raises if missing."""
+    """The row's changes. ``read(key)`` must return the body of that journal record, or raise if the
+    record is missing."""
     if not row.spilled:
         return unpack_changes(row.tail)
     records = (read(spill_key(row.revision, number)) for number in range(row.spilled))

@@ -424,9 +424,9 @@ class ClusterChecker:
 
     def _check_commit(self, key: Key, view: _View, raft: Raft) -> None:
         log, commit = raft.log, raft.log.commit
-        # A leader commits by counting replicas. So did the first node to learn of a commit, even if
-        # that node is not the leader, because nobody could have told it. Counting is safe only for
-        # an entry of the node's current term (Raft §5.4.2).
+        # A leader advances its commit index by counting replicas, which is safe only for an entry
+        # of its current term (Raft §5.4.2). The rule also applies to a non-leader whose commit
+        # index is the highest seen so far, since no other node can have sent it that index.
         if raft.is_leader or commit > self.committed_to:
             require(
                 log.term(commit) == raft.term,
@@ -574,7 +574,8 @@ class ClusterChecker:
         self._reads[read_id] = self.committed_to
 
     def read_served(self, key: Key, read_id: int, index: Index) -> None:
-        """Check that a read is answered once, at an index no lower than the commit at its start."""
+        """Check that a read is answered once, at an index no lower than the cluster's commit index
+        when the read started."""
         floor = self._reads.pop(read_id, None)
         require(floor is not None, "read-answered-once", f"{key}: read {read_id}")
         require(

@@ -10,7 +10,8 @@ from tests.sim.strike import Strike
 WILD_PPM: Final = (-500_000, -250_000, 0, 500_000, 1_000_000)
 """The rate errors in plans with ``wild_clocks``, from half to double speed."""
 JUMP_MS: Final = 400 * 24 * 3_600 * 1_000
-"""The largest step of a wall clock: over a year, because no guarantee depends on that clock."""
+"""The largest step of a wall clock. It is over a year, to test that no guarantee depends on that
+clock."""
 RATE_PPM_MAX: Final = 500
 """The largest rate error in plans without ``wild_clocks``. Two rates then differ by at most 0.1%,
 the bound that the session guarantees assume."""

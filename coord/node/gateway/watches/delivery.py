@@ -1,8 +1,9 @@
 """Matches applied batches against the watches, and passes the events to their connections.
 
-If matching has to yield to the event loop, then applying the log, reads and other background jobs
-wait until it ends. A read served in between would reflect the batch before its events are queued,
-and a watch set by that read could fire for a change that the client has already seen.
+Matching a large batch yields to the event loop. Until the matching ends, the server applies no
+entries, serves no reads and runs no other jobs. A read served in between would reflect the batch
+before its events are queued, and a watch set by that read could fire for a change that the client
+has already seen.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ ACL_BYTES_PER_ITEM: Final = 32
 
 
 class Delivery:
-    """Turns the changes of each batch into events."""
+    """Turns the changes of each applied batch of log entries into watch events."""
 
     def __init__(self, context: Context, streams: Streams) -> None:
         self._tree = context.tree

@@ -1,7 +1,7 @@
-"""Answers native writes with an unexpected sequence number, and encodes write results.
+"""Answers native-protocol writes whose sequence number is unexpected, and encodes write results.
 
-A write resent after a reconnect gets its stored result. A write that follows a refused one is also
-refused, which preserves their order.
+A write resent after a reconnect gets its stored result. A write that skips a sequence number, for
+example because the previous write was refused, is refused so that it cannot overtake that write.
 """
 
 from __future__ import annotations
