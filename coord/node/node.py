@@ -215,7 +215,8 @@ class Node:
             self.gateway.window.check_space()
         self.driver.tick(count)
         if self.rounds.is_wanted and self.raft.leader != NO_NODE:
-            self.driver.wake()  # Dropped reads are retried only at a tick, to avoid a busy loop.
+            # Retry a ReadIndex request that Raft dropped. Retrying at once could cause a busy loop.
+            self.driver.wake()
         self._periodic.advance(count)
 
     def _on_timer(self, slept: int, late_ms: int) -> int:
@@ -327,7 +328,8 @@ class Node:
         self.leaders.changed(term, leader)
         self.ticker.rouse()
         if leader == self.id:
-            self._periodic.align()  # Tasks then share a wake-up with Raft's heartbeats.
+            # Run the periodic tasks on the same ticks as Raft's heartbeats, to save wake-ups.
+            self._periodic.align()
         self.liveness.on_leadership()
         self.calls.on_leadership()
         self.rounds.retry()
@@ -371,7 +373,7 @@ class Node:
 
     @property
     def digest_alarm(self) -> bool:
-        """Whether the voters' state digests differ and none of them has a majority."""
+        """Whether the voters' state digests differ and no digest is shared by a majority."""
         return self.digests.alarm
 
     @property

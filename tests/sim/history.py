@@ -67,8 +67,8 @@ class Op:
     """One operation of one client.
 
     ``kind`` is one of WRITE_KINDS or a read, such as get, exists, children or sync. ``seq`` is the
-    sequence number of a native write that was sent, and otherwise 0. ``args`` are the request's
-    arguments in order. ``revision`` is the revision in the reply, if it is known.
+    sequence number of a write that was sent in coord's own protocol, and otherwise 0. ``args`` are
+    the request's arguments in order. ``revision`` is the revision in the reply, if it is known.
 
     Invariant: complete_us ≥ invoke_us once complete.
     """
@@ -150,8 +150,8 @@ class Repeat:
 class Fate(NamedTuple):
     """A server's reply to a query for the result of a write.
 
-    ``outcome`` is applied, not applied, not yet or unknown. For an applied write, the remaining
-    fields are its reply.
+    ``outcome`` is "applied", "not applied", "not yet" or "unknown". For an applied write, ``code``,
+    ``revision`` and ``body`` are the write's reply.
     """
 
     session: int
@@ -170,8 +170,8 @@ class Asked(NamedTuple):
     watch), add_watch, checkWatches, removeWatches or set_watches. For set_watches, ``armed`` lists
     the watches to restore, as (type of watch, path).
 
-    ``mode`` is 1 for persistent and 2 for recursive. For checkWatches and removeWatches it is a key
-    of ``zk_watches.KINDS``. ``since`` is the revision to resume after, or −1.
+    ``mode`` is 1 for persistent and 2 for recursive. For checkWatches and removeWatches it is
+    ZooKeeper's watcher type. ``since`` is the revision to resume after, or −1.
     """
 
     xid: int
@@ -232,10 +232,10 @@ class Transcript:
 
 @dataclass(slots=True)
 class Subscription:
-    """What an app received from one watch stream of the client library, across reconnects.
+    """What a program received from one watch stream of the client library, across reconnects.
 
     - ``heard``: (revision, changes as in Pushed), or (revision, None) for a full listing.
-    - ``established_us``: when the app learned that the watch was established, or −1.
+    - ``established_us``: when the program learned that the watch was established, or −1.
     - ``seen``: after each sync, (the length of ``heard``, the sync's revision).
     """
 
@@ -320,10 +320,11 @@ class History:
     account_requests: list[AccountRequest] = field(default_factory=list)
     logins: list[Login] = field(default_factory=list)
     reached: Counter[str] = field(default_factory=Counter)
-    """Counts of the situations that only clients can detect (see ``run.SITUATIONS``)."""
+    """How often the run reached each of the situations that the simulation should cover
+    (``run.SITUATIONS``). Only the situations that clients detect are counted here."""
     replay: Any = None
-    """The cache of ``replay.replay_of``. It is typed ``Any`` because mypyc cannot compile a
-    dataclass field of type ``object``."""
+    """The result of running the log through the reference model, cached by ``replay.replay_of``. It
+    is typed ``Any`` because mypyc cannot compile a dataclass field of type ``object``."""
 
     def breach(self, rule: str, what: object) -> None:
         """Record a protocol violation that a client saw."""

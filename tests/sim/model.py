@@ -40,7 +40,7 @@ client's roles must grant."""
 
 
 class TreeWithRoles(Tree):
-    """Refuses an operation that the writer's roles do not allow, before it looks at the znode."""
+    """A model tree that checks the writer's roles before any other condition of an operation."""
 
     def __init__(self, *, check_acls: bool) -> None:
         super().__init__(check_acls=check_acls)
@@ -60,8 +60,8 @@ class TreeWithRoles(Tree):
 
 class Model(log.Model):
     """Extends jepsen-lite's reference model with null znode data, large writes that span several
-    entries, user accounts, and the entry type that the simulated next version adds
-    (``upgrade.MARK``)."""
+    entries, user accounts, and the command that stands for a future release's feature in simulated
+    upgrades (``upgrade.MARK``)."""
 
     no_ops = (*log.Model.no_ops, EDIT_ACCOUNTS, WRITE_PART, COUNT_SUBTREE, 399)
     tree: TreeWithRoles

@@ -13,8 +13,9 @@
 and 6 need the Python sources. Exits with status 1 if anything failed or the runs covered too
 little.
 
-A ledger is the file in which ``tests.sim.campaign`` records the seeds run so far. With
-``--ledger``, step 2 continues after the last recorded seed and adds its seeds to the file.
+A plan is everything that determines one simulated run. A ledger is the file in which
+``tests.sim.campaign`` records the seeds run so far. With ``--ledger``, step 2 continues after the
+last recorded seed and adds its seeds to the file.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Tests of plans that Hypothesis generates. These tests simulate the same plans every time, whereas
-``make sim`` draws new ones."""
+"""Tests of the plans that Hypothesis generates. A plan is everything that determines one simulated
+run. These tests run the same plans every time, whereas ``make sim`` generates new ones."""
 
 from __future__ import annotations
 

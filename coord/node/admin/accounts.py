@@ -92,8 +92,8 @@ class AccountAdmin:
         self._proposal: _Proposal | None = None
 
     def _authorize(self, conn: Connection, owner: str) -> None:
-        """Raise NoAuthError unless the connection may access accounts. ``owner`` is the user whose
-        own password or tokens are concerned, if any."""
+        """Raise NoAuthError unless the client is an operator, or has logged in with a password as
+        ``owner``. That is the user whose password or tokens the request concerns, or empty."""
         proven = conn.identities or ()
         is_current = self._store.machine.accounts.is_current(proven, self._clock.wall_ms())
         user = value_of(USER, proven) if is_current and method_of(proven) == "password" else ""
@@ -215,7 +215,8 @@ class AccountAdmin:
         self._is_preparing = False
 
     def on_applied(self, applied: Applied) -> None:
-        """Answer or retry this server's proposal if it is the applied change."""
+        """Handle an applied account change, if it is this server's proposal. Reply to the client if
+        it succeeded, and otherwise queue it again."""
         proposal = self._proposal
         if proposal is None or applied.body != (proposal.nonce,):
             return
@@ -277,7 +278,7 @@ def _records(
     expired_ms: int,
     is_principal: Callable[[str], bool],
 ) -> list[dict[str, Any]]:
-    """Return a page of records sorted by name or id. One extra record shows that more follow.
+    """Return a page of records sorted by name or id, plus one more record if another page follows.
 
     A non-empty ``user`` selects that user's tokens. Tokens that expired before ``expired_ms`` are
     left out.

@@ -1,4 +1,4 @@
-"""Visits the znodes of a subtree that a client could find by listing, a page at a time.
+"""Walks a subtree one page at a time, visiting only znodes that the client could find by listing.
 
 The walk starts at the requested path. If the client's roles do not cover that path, it starts at
 the paths below it that they do cover. It skips the descendants of a znode that the client may not
@@ -43,7 +43,7 @@ def roots_of(
     """Return the paths at which a walk starts: ``path`` if the client's roles cover it, and
     otherwise the paths below it that the roles grant access to. Raises NoAuthError."""
     if authorization.leads_to_grant(path, who):
-        # The roles need no check, as every grant on a path other than / includes read access.
+        # These paths need no check for READ, because every grant on a path other than / gives it.
         return authorization.grants_below(path, who)
     authorization.require_role(path, READ, who)
     yield from reader().load_acl(path)

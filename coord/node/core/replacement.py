@@ -81,8 +81,9 @@ class MembershipManager:
     def introduced(self, peer: NodeId, hello: dict[str, Any]) -> None:
         """Record a peer's hello, and decide whether the peer is a candidate for membership.
 
-        Only a peer whose hello says ``empty`` qualifies. Any other has been a member before, so if
-        the membership does not list it, it was removed or replaced and must not be added again.
+        A peer qualifies only if no committed membership has ever listed its incarnation
+        (``hello["empty"]``). Any other peer is either still a member, or was removed or replaced
+        and must not be added again.
         """
         member = self.shown(peer, hello)
         self._observers.pop(peer, None)
@@ -141,7 +142,8 @@ class MembershipManager:
         return self._moved() or self._with_observer()
 
     def _with_observer(self) -> Membership | None:
-        """The membership with one more server that asks to be an observer, or None."""
+        """The membership after adding one server that has asked to be an observer, or None if no
+        such server can be added."""
         for peer, candidate in sorted(self._candidates.items()):
             if self._observers.get(peer) and self._find(peer) is None:
                 change = _with(self._driver.raft.membership, self._at_level(candidate))
@@ -157,7 +159,8 @@ class MembershipManager:
         return plain
 
     def _moved(self) -> Membership | None:
-        """The membership with one member's newly advertised addresses, or None if none has any."""
+        """The membership with the addresses of one member updated to those that it advertises, or
+        None if no member needs an update."""
         membership = self._driver.raft.membership
         for known in membership.members:
             shown = self._shown.get(known.id)

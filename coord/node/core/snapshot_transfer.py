@@ -72,7 +72,7 @@ class SnapshotTransfer:
         try:
             held = self._store.snapshots.receive_chunk(chunk.meta, chunk.offset, chunk.data)
         except StorageError:
-            # The leader gets no answer and retries after a pause, when there may be space.
+            # The disk may be full. The leader gets no answer, and resends the chunk after a pause.
             self.raft.chunk_dropped(chunk.meta.checksum)
             return
         self.raft.chunk_stored(chunk.meta.checksum, held)
@@ -85,8 +85,8 @@ class SnapshotTransfer:
     def install_if_due(self) -> None:
         """Install a completely received snapshot. Call only when every earlier Ready is durable.
 
-        Raft accepts no entries during the installation. The snapshot includes the effects of the
-        committed entries that this server has not applied yet.
+        Raft accepts no entries during the installation. Committed entries that still wait to be
+        applied are discarded afterwards, because the snapshot includes their effects.
         """
         meta = self._install_due
         if meta is None:

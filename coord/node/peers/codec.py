@@ -39,7 +39,7 @@ assert all(tag >= NODE_TAG_MIN for tag in peer_messages.PEER_TYPES)
 
 
 def encode_batch(messages: Sequence[Any]) -> bytes:
-    """The frames of a batch, for one socket write.
+    """Encode each message as a frame, and join the frames for one socket write.
 
     Raises ValueError if a message exceeds PEER_FRAME_BYTES_MAX. Producers must stay below that.
     """

@@ -117,7 +117,7 @@ def check_record(name: str, table: str, what: str, key: bytes, value: bytes) -> 
 
 
 class CleanShutdownMarker(NamedTuple):
-    """A record in the log from which startup decides whether the tree's file is safe to open.
+    """A record in the log's metadata that tells startup whether the tree's file is safe to open.
 
     Invariant: ``clean`` is False whenever the file may have unsynced changes.
     """

@@ -1,4 +1,8 @@
-"""Finds the ACL that a deleted znode had last, which decides who may read its history."""
+"""Finds the ACL that a deleted znode had last, which decides who may read its history.
+
+The ACL is in the journal *row* of the log entry that deleted the znode. A row holds the result and
+the changes of one entry.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ class LastAcls:
         because a piece that is not decoded yet may delete the path again."""
         self._pieces: dict[int, list[bytes]] = {}
         """The pieces that are not decoded yet, by record number. A large row's changes span several
-        journal records, and only those that matched a search are kept here."""
+        journal records, and a record's pieces are stored here only once it has matched a search."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """Whether a search must decode every piece instead of stopping at the first match. A
         transaction that also creates znodes may delete a path twice, and the last delete counts."""

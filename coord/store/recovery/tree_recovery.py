@@ -7,7 +7,8 @@ the operating system's boot id, and the tree's generation and file (device and i
 The marker is durably set to dirty before the first write to a tree, and to clean only after the
 tree is synced. It gets a new generation's number before that generation is built, and names the
 file only once the file is complete. After a crash, the next start therefore reuses the tree only if
-it finds the same file and the machine has not rebooted. Otherwise it builds a new tree.
+it finds the same file and the machine has not rebooted (a reboot may lose the unsynced writes).
+Otherwise it builds a new tree.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from coord.store.tables.tree_metadata import FIRST_HISTORY, check_records
 from coord.store.tables.write_behind import WriteBehind
 
 NO_TREE_YET: Final = "no tree exists yet"
-"""The one reason to build a tree that is not a fault: the directory is new or was just restored."""
+"""The only reason for a rebuild that indicates no fault: the directory is new or just restored."""
 
 
 class TreeRecovery:
@@ -167,7 +168,7 @@ class TreeRecovery:
                 continue  # The snapshot is outside the log's range or has another term.
             try:
                 # Verify the snapshot first, so that the old tree remains for inspection if nothing
-                # can replace it. Then delete the old tree, because both may not fit on the disk.
+                # can replace it. Then delete the old tree, as the disk may lack room for two trees.
                 self._snapshot_storage.check_sum(meta)
                 self._tree_storage.drop_others(generation, wait=True)
                 self._tree_storage.make_from(generation, meta)
@@ -221,14 +222,14 @@ class TreeRecovery:
         return CleanShutdownMarker(False, self._boot_id, file.device, file.inode, generation)
 
     def build(self, generation: int, meta: SnapshotMeta) -> None:
-        """Create a generation from a kept snapshot and load it. This runs on a worker thread,
+        """Create a generation from a stored snapshot and load it. This runs on a worker thread,
         because loading many sessions takes seconds. Raises CorruptionError, StorageError."""
         self._tree_storage.make_from(generation, meta)
         self._next = self._load(generation)
 
     def replace(self) -> Environment:
         """Switch to the generation that ``build`` loaded, which the marker must already name.
-        Returns the old environment, which the caller closes once it has no readers. Raises
+        Returns the old tree's storage, which the caller closes once nothing reads it. Raises
         CorruptionError."""
         assert self._next is not None, "build comes first"
         old, built, self._next = self.env, self._next, None

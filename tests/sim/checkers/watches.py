@@ -69,7 +69,8 @@ class _Expected:
 
 
 class _Stream:
-    """The receiver's state of one stream. All events up to revision ``told`` are accounted for."""
+    """Checks what a client receives on one stream. No event up to revision ``told`` is still
+    expected."""
 
     def __init__(self, name: str, heard: Heard, values: bool) -> None:
         self.name = name
@@ -304,7 +305,7 @@ def _hear(
 def _newest_applied(history: History, time_us: int) -> int:
     """The highest index that any node had applied by ``time_us``, or −1 if the time is unset.
 
-    A stream that was established by then must deliver every later change.
+    A stream that was established by then must deliver every change after that index.
     """
     if time_us < 0:
         return -1

@@ -14,7 +14,7 @@ class CurrentTree:
     """The reader of the current tree.
 
     A background job must fetch ``reader`` again after each ``yield``, because installing a snapshot
-    closes it.
+    closes the old reader.
     """
 
     def __init__(self, store: MemberStore) -> None:
