@@ -103,7 +103,8 @@ class Scheduler:
         self.add(job, describe)
 
     def start(self, job: Job, describe: Describe, priority: Priority) -> None:
-        """Run a job at once for one new slice, and queue it if it is unfinished."""
+        """Run a job now, in a new slice of its priority's length, and queue it if it is
+        unfinished."""
         if not self._may_run(priority):
             self.add(job, describe, priority)
             return

@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from coord.raft.state import Raft
 
 GRANT_PATIENCE_TICKS = 3
-"""How long a server delays its own campaign after granting a pre-vote. Two pre-votes that begin
-within this time are treated as simultaneous."""
+"""How long a server delays its own campaign after granting a pre-vote. Two servers' pre-votes are
+treated as simultaneous if they begin within this time of each other."""
 
 
 def may_campaign(raft: Raft) -> bool:

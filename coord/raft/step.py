@@ -162,7 +162,8 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
 
 
 def _hears_a_majority(raft: Raft) -> bool:
-    """Whether a majority of voters, counting the leader, is active (dissertation §6.2)."""
+    """Whether a majority of the voters, counting the leader itself, was heard from within the
+    shortest election timeout (dissertation §6.2)."""
     active = {node: int(raft.is_active(node)) for node in raft.electorate.voters}
     return bool(raft.electorate.agreed(active))
 

@@ -33,7 +33,7 @@ class Operator:
         self.refused = 0
         self.waiting = 0
         self.changes = 0
-        """The number of requested membership changes that may still take effect."""
+        """The number of membership changes that got no reply so far and may still take effect."""
         self.has_lost_change = False
         """Whether a membership change was answered with ConnectionLostError. The server had
         forwarded the change to the leader, so it may still take effect."""

@@ -164,7 +164,8 @@ class SessionRecorder:
         self._history.breach(rule, f"{self._process.name}: {what}")
 
     def lost(self) -> None:
-        """Record that the connection was lost, by marking every pending operation as resent."""
+        """Record that the connection was lost. Every pending operation is marked as resent, which
+        tells the checkers that later requests may overtake it."""
         for waiting in self.waiting:
             waiting.op.sent_again = True
 

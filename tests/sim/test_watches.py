@@ -101,8 +101,8 @@ def test_what_a_client_has_ended_may_still_tell() -> None:
 
 
 def test_a_persistent_stream_hears_its_list_of_children() -> None:
-    """A persistent stream expects one children event for each child that is created or deleted, and
-    none when a child's value changes."""
+    """On a persistent, non-recursive stream, the checker expects one children event for each child
+    that is created or deleted, and none when a child's value changes."""
     made = _log()
     transcript = Transcript("c1")
     transcript.items += [Asked(STREAM, "watch", "/t", 1, since=2), Replied(STREAM, 0, 6)]
@@ -289,7 +289,8 @@ def test_a_read_may_precede_the_listing_of_a_stream_that_was_compacted() -> None
 
 def test_a_stream_that_was_compacted_tells_a_listing_next() -> None:
     """After a watch fails to resume because its revision was compacted, the client must get a new
-    listing next. If it gets an event instead, the checker reports the read that came before it."""
+    listing next. If the missed event arrives instead, compaction does not excuse the delay, and the
+    checker reports the read that showed the change before its event."""
     made = _log()
     told = _subscribed(made)
     _compacted_after_4(told, made)
@@ -310,7 +311,8 @@ def test_a_compaction_excuses_nothing_that_was_told_before_it() -> None:
 
 
 def test_nothing_is_lost_after_a_stream_is_established() -> None:
-    """A stream without a listing must deliver every change applied after it was established."""
+    """A stream that does not start with a listing must deliver every change that is applied after
+    the stream was established."""
     made = _log()
     told = Subscription("c1", "/t", RECURSIVE, values=True)
     told.established_us = made.history.applied_us[3]

@@ -13,8 +13,8 @@ class DriverEvents(Protocol):
     """Implemented by ``Node``."""
 
     def on_flush(self) -> None:
-        """The driver is about to process its queued input. The implementation should pass it any
-        pending commands and reads now, so that they are included."""
+        """The driver is about to process its queued input. The implementation should hand its
+        pending commands and reads to the driver now, so that they are processed with that input."""
 
     def on_membership(self) -> None:
         """The log has a new configuration, or a truncation has restored an earlier one."""
@@ -31,8 +31,8 @@ class DriverEvents(Protocol):
         ...
 
     def on_apply_stalled(self) -> None:
-        """Writing to the tree keeps failing. Called after every ``APPLY_FAILURES_TO_LEAVE``
-        consecutive failures."""
+        """Writing to the tree keeps failing. Called again and again while the failures continue,
+        once per ``applier.APPLY_FAILURES_TO_LEAVE`` attempts."""
 
     def on_quorum(self, read_id: int) -> None:
         """A quorum has confirmed the leader for the ReadIndex requests up to ``read_id``. This

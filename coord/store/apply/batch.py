@@ -41,7 +41,8 @@ as long as STEP_OPERATIONS operations."""
 _new: Final = tuple.__new__
 
 Outcome = tuple[int, Any, tuple[Any, ...]]
-"""(code, detail for the journal row, reply body)."""
+"""The result of a command: (error code or OK, the journal row's ``detail``, reply body). The detail
+is, for example, an error message (see ``journal_rows``)."""
 
 
 class ApplyContext:
@@ -93,8 +94,8 @@ class ApplyContext:
         self.tables = tables
         self.limits = limits
         self.totals = Totals(0, 0)
-        """What this batch's journal writes add to the state digest and the replicated size. For the
-        other replicated tables, ``txn.commit`` computes these amounts."""
+        """What this batch's journal writes add to the state digest and to the total size of the
+        replicated tables. For tables other than the journal, ``txn.commit`` computes both."""
         self.sessions = SessionBatch(sessions)
         self.tree = tree = Tree(
             txn, tables, keys, self.sessions, limits.ephemerals_per_session, limited, accounts

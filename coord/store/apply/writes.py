@@ -48,7 +48,7 @@ _unpackb: Final = msgpack.unpackb
 
 
 def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) -> int:
-    """Apply the payloads at positions ``start`` to ``stop`` − 1, all of one journal block.
+    """Apply the payloads at positions ``start`` to ``stop`` − 1, within one journal block.
 
     For each entry, the loop decodes the command, checks its sequence number and changes the tree.
     It then records the outcome three times: in the session's row for retries, in the journal for
@@ -75,8 +75,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
     payloads, first = entries.payloads, entries.first
     in_flight_max = ctx.limits.writes_in_flight
     has_accounts = tree.accounts.version > 0
-    # ``dispatch`` calls this function with a single write, which must be applied even if the ACL
-    # bytes processed so far already exceed STEP_ACL_BYTES.
+    # The first write is never held back by the ACL limit, even if the bytes processed so far exceed
+    # STEP_ACL_BYTES. ``dispatch`` passes exactly one write and relies on it being applied.
     acl_bytes_max = max(STEP_ACL_BYTES, tree.acl_bytes)
     stamp = applied_stamp = b""
     changes: list[bytes] = []
@@ -152,7 +152,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
 def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
     """Whether the loop must leave a command to ``dispatch``: it is not a single write, or it
-    creates a quota's stats znode, for which the quota's subtree must first be counted."""
+    creates the znode that holds a quota's usage and the quota's subtree is not counted yet."""
     if fields[KIND] == requests.CREATE:
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations
@@ -163,9 +163,9 @@ def apply_write(
 ) -> None:
     """Apply one write without the shortcuts of ``apply_writes``.
 
-    This path handles writes that have no session, were sent in parts, or failed the loop's quick
-    session check. If ``obstacle`` rejects the write, only a reply is produced: the tree, the
-    session and the journal stay unchanged.
+    This path handles writes that have no session, were split over several log entries, or failed
+    the loop's quick session check. If ``obstacle`` rejects the write, only a reply is produced: the
+    tree, the session and the journal stay unchanged.
     """
     kind, session, generation, seq, acked, _who, *arguments = fields
     ctx.tree.row = []

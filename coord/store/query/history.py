@@ -51,7 +51,8 @@ DECODED_BYTES: Final = 64 * 1_024
 """The bytes of changes that are decoded at once. A limit is needed because one entry can have very
 many changes, such as 50,000 when a session ends."""
 SKIPPED_MAX: Final = 500
-"""The most changes of a path that a search may skip to find the start of a history page."""
+"""The most changes of a path that ``history_of`` may pass over, newest first, to find the first
+change that is older than its ``before``."""
 CHANGE_WEIGHT: Final = 4_096
 """The work, in bytes, that is counted for decoding one change or building its history item."""
 IDENTITY_WEIGHT: Final = 128
@@ -185,7 +186,7 @@ class JournalReader:
 
 
 def _packed_rows(body: bytes) -> Iterator[tuple[int, memoryview]]:
-    """(revision, undecoded row) of a block. Most lookups need only one of its rows."""
+    """Yield (revision, undecoded row) for each row of a block. Most lookups decode only one."""
     rest = memoryview(body)
     while rest:
         length, revision = ROW.unpack_from(rest)[:2] if len(rest) >= ROW.size else (0, 0)
@@ -227,8 +228,8 @@ def changes_after(
 ) -> Iterator[Change]:
     """Changes of the revisions after ``revision`` and up to ``until``, in order.
 
-    Stops at the end of the revision in which ``limit`` changes are reached, unless it is 0. Raises
-    CompactedError if some of the changes may have been trimmed.
+    Stops at the end of the revision in which ``limit`` changes are reached. A ``limit`` of 0 means
+    no limit. Raises CompactedError if some of the changes may have been trimmed.
     """
     _require_kept(journal, revision)
     given = 0
@@ -321,7 +322,7 @@ def _exceeds(journal: JournalReader, row: Row, room: int) -> bool:
 def summary_page(
     new_journal: Callable[[], JournalReader], revision: int
 ) -> tuple[int, Iterator[ChangeSummary]]:
-    """Read a page of rows after ``revision``. Return its last revision and its changes.
+    """Read the next few rows after ``revision``. Return the last revision read and the changes.
 
     If there are no more rows, the last revision is ``revision`` itself. The changes are read
     lazily, as in ``changes_on_demand``. Raises CompactedError.
@@ -372,9 +373,9 @@ def history_of(
 ) -> Iterator[dict[str, Any] | None]:
     """Yield the changes of a path, newest first.
 
-    ``head`` is the path's newest revision, and each change names the previous one. With ``before``,
-    only older revisions are yielded. Values are read lazily. An item of None marks a pause, during
-    which entries may be applied.
+    ``head`` is the newest revision that changed the path, and each change stores the revision of
+    the path's previous change. With ``before``, only older revisions are yielded. Values are read
+    lazily. An item of None marks a pause, during which entries may be applied.
 
     Raises BadArgumentsError, before the first change, if ``before`` did not change the path and is
     more than SKIPPED_MAX changes back. Raises CompactedError if a revision is trimmed while it is
@@ -488,14 +489,15 @@ class _Walk:
 
 
 def deleted_acls(packed: bytes) -> list[tuple[str, bytes]]:
-    """(path, packed ACL) of each delete among consecutive changes."""
+    """(path, packed ACL) of each delete among the packed changes."""
     return [_path_and_acl(it) for it in unpack_changes(packed) if it.new is None]
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:
     """The newest revision that changed a znode, or 0 if history has none.
 
-    ``record`` is the znode's record. If it is None, the revision of the delete is looked up.
+    ``record`` is the znode's record, or None if the znode does not exist. In that case the result
+    is the revision that deleted it, taken from its tombstone.
     """
     if record is not None:
         return Node.of(record).changed

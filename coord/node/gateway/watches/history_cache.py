@@ -31,9 +31,10 @@ read."""
 LONG_REVISION_BYTES: Final = 2 * MIB
 """The same limit as LONG_REVISION_CHANGES, but on the total size of the changes."""
 PAST_BYTES_KEPT: Final = 32 * MIB
-"""The memory limit for all cached slices. The slice that was read last is kept regardless."""
+"""The memory limit for all cached slices together. The slice that was added last is kept even if it
+exceeds the limit."""
 _CHANGE_BYTES: Final = 1 * KIB
-"""The memory overhead of a change, and of an empty slice."""
+"""The estimated memory overhead that is counted for each cached change and for each slice."""
 
 _after: Final = attrgetter("after")
 _revision: Final = attrgetter("revision")
