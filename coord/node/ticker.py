@@ -32,8 +32,9 @@ class Ticker:
 
     ``on_ticks(count)`` receives one tick for every TICK_MS. ``on_stall(gap_ms)`` is called if the
     event loop has not run for more than ``stall_ms``. Each time the timer expires, it calls
-    ``on_timer(ticks slept, late_ms)``, which returns the number of ticks until the server next has
-    something to do. The timer then sleeps for at most that many ticks.
+    ``on_timer`` with the number of ticks that it slept through and the milliseconds by which it
+    expired late. ``on_timer`` returns the number of ticks until the server next has something to
+    do, and the timer then sleeps for at most that many.
     """
 
     def __init__(

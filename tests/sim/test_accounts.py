@@ -97,7 +97,8 @@ def test_a_change_is_applied_before_it_is_acknowledged(made):
     ],
 )
 def test_a_stale_answer_is_found(made, arguments, right, wrong):
-    """Refusals and listings must reflect every change that completed before the request."""
+    """The reply to an account request, such as a list of users or the error that a user exists,
+    must reflect every change that completed before the request."""
     request = AccountRequest(arguments, made.now_us, made.now_us + 1, *right)
     made.history.account_requests.append(request)
     assert _found(made) == ()
@@ -130,8 +131,8 @@ def test_a_write_keeps_its_login(made):
 
 @pytest.mark.parametrize(("path", "is_revoked"), [("/b", False), ("/a", True)])
 def test_roles_restrict_reads_and_writes(made, path, is_revoked):
-    """Reads and writes must be refused outside a user's grants, and everywhere once the password of
-    the login has changed."""
+    """Reads and writes must be refused outside a user's grants. They must be refused on every path
+    if the user's password has changed since the client logged in."""
     if is_revoked:
         _new_password(made)
     write, read = made.set(path, b"y"), made.get(path)

@@ -64,8 +64,8 @@ def test_what_no_plan_has_is_refused(data: dict[str, object]) -> None:
 
 
 def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
-    """Every fault and phase has an implementation, and the seeds draw every role and every fault
-    and phase that is not reserved for targeted tests."""
+    """Every kind of fault is implemented, as is every phase (a moment that a fault can wait for).
+    The seeds draw every kind, phase and target role, except those reserved for targeted tests."""
     faults = [fault for seed in SEEDS for fault in draw(seed).faults]
 
     assert set(TABLE) == {*FAULTS, *DIRECTED, *MORE_FAULTS, *LEVEL_2_FAULTS}
@@ -143,7 +143,7 @@ def test_numbers_by_digits_shrink_to_the_least_and_reach_the_greatest() -> None:
 
 
 def test_a_fault_is_a_value() -> None:
-    """Faults compare and hash by value, which shrinking relies on to remove them from a plan."""
+    """Faults with equal fields are equal and have the same hash."""
     one, other = Fault(1, "kill", pick=3), Fault(1, "kill", pick=3)
 
     assert one == other

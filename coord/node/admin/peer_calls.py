@@ -52,8 +52,8 @@ class PeerCalls:
         """Send a request to another server. Raises LimitError if too many are unanswered.
 
         ``done`` is called within twice CALL_MS_MAX, unless ``conn`` closes first. ``as_leader``
-        means that ``member`` is asked because it is the leader. All other requests must be
-        read-only.
+        means that ``member`` is asked because it is the leader. Without ``as_leader``, the request
+        must be read-only.
         """
         if len(self._calls) >= CALLS_MAX:
             raise LimitError(f"too many admin requests in progress on this server: {CALLS_MAX}")

@@ -38,7 +38,8 @@ DIAL_DELAY_MS_MAX: Final = 2_000
 DIAL_TIMEOUT_S: Final = 1.0
 HELLO_TIMEOUT_S: Final = 2.0
 PROBE_TIMEOUT_S: Final = 0.3
-"""How long a connected process has to answer a probe before another with its id replaces it."""
+"""When a new connection claims the server id of a connected process, that process is sent a
+liveness check, a *probe*. If it does not answer within this time, the new connection wins."""
 HANDSHAKES_MAX: Final = 64
 """The limit on connections that have not completed the handshake."""
 
@@ -87,8 +88,8 @@ def _is_same_process(one: PeerLink, other: PeerLink) -> bool:
     """Whether two admitted links lead to the same process.
 
     A process that dies closes both of its links, so a peer is not lost while another link to the
-    same process is open. A single link can close because the peer gave up on that connection during
-    a partition, and the connection reached this server only after the partition healed.
+    same process is open. One link can close although the peer is alive, for example if the peer
+    abandoned a dial during a partition and its packets arrived after the partition healed.
     """
     assert one.hello is not None
     assert other.hello is not None
@@ -162,7 +163,8 @@ class PeerTransport:
         be dead."""
         self._handshakes: dict[PeerLink, asyncio.TimerHandle] = {}
         self._probed: dict[PeerLink, tuple[PeerLink, Hello, asyncio.TimerHandle]] = {}
-        """For each link being probed: the new link with the same id, its hello, and the timer."""
+        """For each link that has not answered its probe yet: the new link that claims the same
+        server id, the new link's hello, and the probe's timer."""
         self._refusals: dict[NodeId, str] = {}
         """The last reason for refusing each peer, so that a repeat is not logged."""
         self._closing = False
@@ -246,7 +248,8 @@ class PeerTransport:
         self._announce()
 
     def invite(self, peers: Mapping[NodeId, str]) -> None:
-        """Set the servers that are dialled although they are not members."""
+        """Set the *invited* servers, which are dialled although they are not members. A restored
+        server invites its former peers, so that they join it instead of bootstrapping."""
         self._roster.invite(peers)
         self._dial_targets()
 
@@ -608,7 +611,7 @@ class PeerTransport:
             self._handler.on_link_up(link.hello.node_id, link.hello.as_dict())
 
     def _announce(self) -> None:
-        """Send this server's hello on every link on which it has changed."""
+        """Send this server's hello to each peer that has only an outdated version of it."""
         own = self.own
         for link in [*self._outgoing.values(), *self._incoming.values()]:
             assert link.hello is not None

@@ -185,8 +185,8 @@ def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[No
 
 
 def _forget(ctx: ApplyContext, row: SessionRow) -> None:
-    """Remove the session from the open ones. Call ``ctx.keep`` before this, because the journal row
-    takes the client's address from the open session."""
+    """Remove the session from the open ones. The caller must already have written the entry's
+    journal row with ``ctx.keep``, which takes the client's address from the open session."""
     ctx.drop("sessions", session_key(row.id))
     drop_parts(ctx, row.id)
     ctx.sessions.end(row.id)

@@ -77,10 +77,10 @@ def _pause_after(began_s: float) -> None:
 
 
 def release_gradually(fd: int) -> None:
-    """Close a deleted file, after freeing its space in steps if nothing else uses it.
+    """Close a deleted file, after freeing its space in steps if nothing else has the file open.
 
-    Freeing it at once can occupy the disk for a third of a second per GiB, above all with the
-    mount option ``discard``, and log commits would wait.
+    Freeing all the space at once can occupy the disk for a third of a second per GiB, above all
+    with the mount option ``discard``, and log commits would wait.
     """
     try:
         with suppress(OSError):

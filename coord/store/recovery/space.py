@@ -3,7 +3,7 @@
 A failed log commit is fatal, so the check comes before entries are appended. The server keeps a
 *reserve*, a preallocated file that it can delete to gain space. While the free space is less than
 the reserve's size, client writes are refused, except for session commands and deletes. If free
-space keeps shrinking, the reserve is released so that those can still be stored. When space
+space keeps shrinking, the reserve is released to make room for these two kinds of write. When space
 returns, the reserve is allocated again and client writes resume.
 
 The log can be compacted only after a snapshot, so client writes are also refused when they would
@@ -125,8 +125,8 @@ class SpaceGuard:
     def writes_allowed(self) -> bool:
         """Whether client writes may be appended.
 
-        The disk is measured every few MiB or few hundred calls, and more often as headroom shrinks.
-        While writes are refused, every call measures it, so that they resume when space returns.
+        The disk is measured after a few MiB of log growth or a few hundred calls, and more often as
+        ``headroom_bytes`` shrinks. While writes are refused, every call measures the disk.
         """
         self._calls += 1
         self._deletion_calls -= 1
@@ -144,8 +144,8 @@ class SpaceGuard:
     def would_allow_writes_without(self, tree_bytes: int) -> bool:
         """Whether writes would be allowed if the tree lost ``tree_bytes`` of history.
 
-        Dropping history does not shrink the tree's file. It frees space only by making the next
-        snapshot smaller than the newest one, which it replaces if there is room to write it.
+        Dropping history does not shrink the tree's file. It only makes the next snapshot smaller.
+        If there is room to write that snapshot, the larger existing one can then be deleted.
         Dropping history cannot help with an exceeded quota, which does not count history.
         """
         if not self.reason:

@@ -40,7 +40,7 @@ def digest_of(credential: str, algorithm: str = "sha1") -> str:
 
 
 def is_digest_of(credential: str, digest: str) -> bool:
-    """Whether ``digest`` is the credential's id under any algorithm."""
+    """Whether ``digest`` equals ``digest_of(credential)`` for one of the supported algorithms."""
     return digest.startswith(credential.partition(":")[0] + ":") and any(
         hmac.compare_digest(digest_of(credential, algorithm).encode(), digest.encode())
         for algorithm in DIGEST_ALGORITHMS

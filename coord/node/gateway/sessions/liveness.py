@@ -54,7 +54,8 @@ class Liveness:
         """Whether no leader has acknowledged this server's heartbeats for half the grace period. A
         reply to a ZooKeeper ping could then report an expired session as alive."""
         self.controls: Counter[int] = Counter()
-        """Sessions opened, attached, closed and expired in the cluster, by the command's kind."""
+        """The number of successful commands that opened, attached, closed or expired a session
+        anywhere in the cluster, by command kind."""
         self._contacts: dict[int, int] = {}
         """The time of each session's first request since the last batch."""
         self.now_ms = clock.monotonic_ms()

@@ -86,8 +86,9 @@ class Subtree:
             self._reader.close()
 
     def suits(self, who: Who, since: int) -> bool:
-        """Whether this listing can be shared with a request by ``who`` that arrived at revision
-        ``since``."""
+        """Whether this listing omits and includes the right znodes for a request by ``who`` that
+        arrived at revision ``since``. ``_reflects`` checks whether its contents are recent
+        enough."""
         if who == self._who:
             return not self._is_private or self.revision >= since
         pairs = zip(self.entries, self._acls, strict=True)
@@ -97,8 +98,8 @@ class Subtree:
         """Note whether an applied batch has changed the subtree."""
         path = self._request.path
         below = path + "/"
-        # Updates of quota usage below /zookeeper do not appear in ``changes``, so a listing that
-        # may include them is assumed to be outdated.
+        # The znodes below /zookeeper that record quota usage change without appearing in
+        # ``changes``, so a listing that may include those znodes is assumed to be outdated.
         if path == ROOT or path.startswith(_SYSTEM):
             self.is_current = False
         elif self.is_current:
@@ -159,8 +160,8 @@ class Subtree:
 
 
 class Subtrees:
-    """Holds the listings in progress and recently finished multi-step ones, for requests to
-    share."""
+    """Builds listings and lets requests share them. A listing that takes more than one step is kept
+    for sharing while it is being built and for a short time afterwards."""
 
     def __init__(self) -> None:
         self._reader: TreeReader | None = None

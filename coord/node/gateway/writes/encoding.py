@@ -45,7 +45,7 @@ class DeferredWrite(NamedTuple):
 
 
 class Command(NamedTuple):
-    """An encoded write, with the sizes that ``Window`` needs to admit or refuse it."""
+    """An encoded write, with the sizes by which the write window admits or refuses it."""
 
     seq: int
     payload: bytes
@@ -54,13 +54,13 @@ class Command(NamedTuple):
     """The estimated size of a transaction's result, or 0 for a single write."""
     frees_space: bool
     prerequisites: tuple[bytes, ...]
-    """The commands to propose ahead of this one. Only a lock request from a 0.1.0 client has any
-    (see ``keep_lock_path``)."""
+    """The commands to propose ahead of this one. They are needed only for a lock request from a
+    client of coord 0.1.0, which fails if the lock's parent znode is gone (``keep_lock_path``)."""
     source: DeferredWrite | None = None
     """The write as it was sent, if the command depends on the tree."""
     revision: int = 0
-    """The tree's revision when encoding began. If an ACL changes after it and before the command is
-    proposed, ``source`` is encoded again."""
+    """The tree's revision when encoding began. If an ACL has changed since then and the command had
+    to wait for room in the write window, ``source`` is encoded again."""
 
 
 class WriteEncoder:
