@@ -16,8 +16,9 @@ def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index
     """Send a heartbeat whose commit index is capped at ``known``.
 
     ``known`` is the last entry that the follower is expected to have, and the follower could not
-    use a higher index. The entry's term is included so that the follower can check it, because the
-    entry may have been lost in transit or the server wiped.
+    use a higher index. The heartbeat also has the term of the entry at the capped index. The
+    follower checks that term against its own log, because the entry may have been lost in transit
+    or the follower wiped.
     """
     commit = Index(min(raft.log.commit, known))
     commit_term = raft.log.term(commit)
@@ -39,7 +40,8 @@ def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index
 
 
 def broadcast_heartbeats(raft: Raft) -> None:
-    """Start a heartbeat round, whose answers also confirm pending reads and membership changes."""
+    """Start a heartbeat round. The responses confirm pending reads, and show whether a majority of
+    the voters of a proposed membership is reachable."""
     raft.reads.round += 1
     for progress in raft.progress.values():
         send_heartbeat(raft, progress, raft.reads.round, progress.match)

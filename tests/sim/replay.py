@@ -47,8 +47,8 @@ class Replay:
         return self.accounts[max(index for index in self.accounts if index <= revision)]
 
     def proven_by(self, login: Login) -> Identities | None:
-        """Return the identities that the reference model gives this login, or None if it refuses
-        it."""
+        """Return the identities that the reference model gives this login, or None if the model
+        refuses the login."""
         return self.accounts_at(login.revision).login(login.scheme, login.credential)
 
     def is_open(self, session: int, revision: int) -> bool:

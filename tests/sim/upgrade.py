@@ -1,10 +1,10 @@
 """A simulated next version of coord, for testing rolling upgrades.
 
-This version supports one feature level more than the run's ``Plan`` specifies. The new level adds
-an entry type, the *mark*, which updates a metadata record in the tree. It also adds a field to each
-session's row in the tree: the index of the entry that wrote the row. A row with this field is
-called *wide*. An older server stops on a mark or a wide row, so the cluster must not write either
-until every member has announced that it supports the level.
+The next version supports one feature level more than the servers have when the simulation starts.
+The new level adds an entry type, the *mark*, which updates a metadata record in the tree. It also
+adds a field to each session's row in the tree: the index of the entry that wrote the row. A row
+with this field is called *wide*. An older server stops on a mark or a wide row, so the cluster must
+not write either until every member has announced that it supports the level.
 
 An existing row keeps its width until its session changes. The next version therefore has to read
 both widths, in the tree at startup and in snapshots.
@@ -39,7 +39,7 @@ _RECORD: Final = b"marks"
 _HEAD: Final = b"\x97\xcd\x01\x8f"
 """The bytes that follow a mark's timestamp: a msgpack array of seven items, and the kind MARK."""
 ROW_FIELDS: Final = 6
-"""The number of fields in this version's session row. The next version appends one."""
+"""The number of fields in the current version's session row. The next version appends one."""
 
 
 class NextLimits(ApplyLimits):
@@ -87,11 +87,11 @@ _checkpoint_narrow: Final = retention._checkpoint_sessions
 
 
 def checkpoint_sessions(ctx: ApplyContext) -> Steps:
-    """Write the sessions that changed since the last checkpoint, as the server's version would.
+    """Write the sessions that changed since the last checkpoint, as the installed version would.
 
-    The current version may also rewrite unchanged rows, and replicas may differ in which ones. The
-    next version writes exactly the rows that changed since the last regular checkpoint. Rewriting a
-    row can make it wide, so the replicas would otherwise diverge.
+    The current version may also rewrite unchanged rows, and replicas may differ in which ones. In
+    the next version that would make replicas diverge, because rewriting a row can make it wide. So
+    the next version writes exactly the rows that changed since the last regular checkpoint.
     """
     if not isinstance(ctx.limits, NextLimits):
         yield from _checkpoint_narrow(ctx)
@@ -128,7 +128,7 @@ def _write_row(ctx: ApplyContext, row: SessionRow) -> None:
 
 
 class _BothWidths:
-    """A tree reader that converts wide session rows to the current version's format."""
+    """Wraps a read transaction, and converts wide session rows to the current version's format."""
 
     def __init__(self, txn: ReadTxn, sessions: Table, met: set[int]) -> None:
         self._txn = txn

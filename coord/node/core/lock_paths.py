@@ -38,8 +38,8 @@ ACL_BYTES_MAX: Final = 8 * STEP_BYTES
 """A path with a longer ACL is never deleted, because deleting or restoring it would block the event
 loop while the ACL is copied."""
 _RESTORED_DEPTH_MAX: Final = 16
-"""The most paths that are restored for one lock request: its lock path, and any ancestors that are
-lock paths too."""
+"""The most paths that ``keep_lock_path`` creates again for one lock request: the lock path, and any
+ancestors that are lock paths too."""
 _DELETION_RECORDS_MAX: Final = 2
 """The transaction that deletes a lock path makes two changes: it sets the ACL and deletes the
 znode. A journal row with more change records than this belongs to some other write."""

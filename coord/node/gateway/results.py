@@ -86,7 +86,7 @@ class Results:
         self._replies.flush()  # Send the replies now, not in the next loop iteration.
 
     def _publish(self, batch: AppliedBatch) -> list[Connection]:
-        """Check the connections whose accounts have changed, and then deliver the batch's events.
+        """Authorize again the connections whose accounts changed, then deliver the batch's events.
 
         Returns the connections that have lost their credential or a grant, which ``on_applied``
         closes after queuing their replies. If many are affected, ``_end_revoked`` closes them
@@ -106,8 +106,9 @@ class Results:
     def _end_revoked(self, affected: dict[Connection, Who]) -> Steps[None]:
         """Close the revoked connections among many affected ones, in steps.
 
-        Event delivery waits for this. Otherwise the events that a revoked connection may no longer
-        read would be skipped, and its client would later resume its watches after them.
+        The batch's events are delivered only afterwards. If a revoked connection were still open,
+        delivery would skip the events that it is not allowed to read. Its client would later resume
+        its watches at a revision past those events, and never receive them.
         """
         pairs = iter(affected.items())
         for _ in range(0, len(affected), REVIEWED_AT_ONCE):

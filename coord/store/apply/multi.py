@@ -144,9 +144,9 @@ def _begin(tree: Tree, undo: Undo, operations: int) -> list[tuple[BehindTable, L
 
 
 def _end(tree: Tree) -> list[tuple[int, int]]:
-    """Write the parent's pending child counters (``Tree.write_parent``) and stop the undo log.
-    Returns the transaction's updates to the sessions' counts of ephemeral znodes, as (session,
-    change)."""
+    """Stop the undo log, after storing the child counters that the last creates or deletes left
+    pending on their parent znode. Returns the transaction's updates to the sessions' counts of
+    ephemeral znodes, as (session, change)."""
     tree.write_parent()
     _watch(tree, None)
     counted, tree.counted = tree.counted, None
@@ -155,8 +155,8 @@ def _end(tree: Tree) -> list[tuple[int, int]]:
 
 
 def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
-    """Apply any operation but a set. Create and delete bypass ``_FUNCTIONS``, because mypyc
-    compiles a direct call to a C call."""
+    """Apply any operation but a set. Create and delete bypass ``_FUNCTIONS`` for speed, because
+    mypyc turns a direct method call into a C function call."""
     if kind == _CREATE:
         _, path, data, acl, mode, ttl_ms = operation
         created, stat = tree.create(path, data, acl, mode, ttl_ms)

@@ -60,8 +60,8 @@ def loading(directory: Path, wall_ms: int) -> Iterator[Loader]:
         restore.require_empty(directory, "import")
         loader = None
         try:
-            # Create the snapshot directory first. A server refuses a data directory that has one
-            # but no log, so it cannot start on an import that was killed midway.
+            # Create the snapshot directory first. A server refuses a data directory that has a
+            # snapshot directory but no log, and so never starts on a half-finished import.
             (directory / SNAPSHOTS).mkdir(modes.SUBDIRECTORY)
             with closing(loader := Loader(directory, wall_ms)):
                 yield loader
@@ -188,8 +188,8 @@ class Loader:
         )
         self.close()
         if others:
-            # This file lists the other servers. The first start uses it to contact them, and
-            # refuses to serve if the data was imported on one of them too.
+            # Record the other servers in the data directory. At its first start, this server
+            # contacts them, and refuses to serve if the data was imported on one of them too.
             peers = {other.id: other.peer for other in others}
             former_cluster.write(self._directory, former_cluster.FormerCluster("", peers, (), 0))
         restore.make_log(self._directory, members[0], cluster_id, meta)

@@ -43,7 +43,8 @@ def verify(path: Path) -> SnapshotFile:
 
 
 def verify_in_child(path: Path) -> None:
-    """Run ``verify`` in a child process. Raises as ``check_process.judge`` does."""
+    """Run ``verify`` in a child process. Raises CorruptionError, NewerFormatError, or StorageError
+    if the file could not be checked."""
     check_in_child(path, __name__, str(path))
 
 

@@ -118,7 +118,8 @@ class TreeReader:
     )
 
     def __init__(self, env: Environment, txn: ReadTxn | None = None) -> None:
-        """``env`` is the tree's environment or its engine. ``txn`` defaults to the latest view."""
+        """``env`` is the tree's database, with or without its write buffer (``WriteBehind``).
+        ``txn`` defaults to the latest view."""
         self._env = env
         self._tables = open_tables(env)
         self._nodes: Any = self._tables.nodes
@@ -130,7 +131,8 @@ class TreeReader:
         self._deletes = RecentDeletes()
         self.floor = self._search_work = 0
         self.decoded_rows: dict[int, Any] = {}
-        """A cache of large journal rows by revision, which ``BudgetedHistory`` fills and uses."""
+        """Large journal rows by revision. ``decoded_rows.BudgetedHistory`` caches them here so that
+        they outlast one request."""
         self._bind(env.read() if txn is None else txn)
 
     def refresh(self) -> None:

@@ -231,8 +231,9 @@ class Verifier:
         attempt.done(outcome)
 
     def _continue(self, then: Callable[[bool], None], result: bool) -> None:
-        """Call ``then`` through the scheduler, because thousands of logins can become ready at
-        once, when a password hash completes or this server has caught up."""
+        """Call ``then`` through the scheduler. Thousands of logins can become ready at once, when a
+        password hash completes or this server has caught up, and finishing them all directly would
+        block the event loop."""
         self._scheduler.run(one_step(partial(then, result)), named("Auth"))
 
     def _reject(self, attempt: _Attempt, seen: Accounts, reason: str) -> None:

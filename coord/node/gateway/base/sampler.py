@@ -38,7 +38,7 @@ READS: Final = frozenset({
 
 Key = TypeVar("Key")
 Client = tuple[str, int, str]
-"""(address, session, name)."""
+"""(client's address, session id, client's name)."""
 
 
 class _Sample(NamedTuple):
