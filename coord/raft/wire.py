@@ -74,7 +74,8 @@ def _append_entries(values: Sequence[Any]) -> AppendEntries:
 
 
 def _check_naturals(values: Sequence[Any]) -> None:
-    """Check that all values are unsigned 64-bit integers, without a call for each usual value."""
+    """Check that all values are unsigned 64-bit integers. For speed, values below _USUAL_MAX are
+    checked inline."""
     for value in values:
         if type(value) is not int or not 0 <= value < _USUAL_MAX:
             _natural(value)

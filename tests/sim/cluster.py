@@ -39,7 +39,8 @@ SETUP_TIMEOUT_MS: Final = 30_000
 ENOUGH_US: Final = 60 * US_PER_S
 """The time allowed after healing to complete the plan's ``operations_min``."""
 WRITABLE_US: Final = 8 * US_PER_S
-"""Ten election timeouts: the limit for serving clients or expiring sessions after healing."""
+"""Ten election timeouts: the time allowed after healing for the cluster to serve its clients, or to
+expire the sessions of killed clients."""
 CONVERGED_US: Final = 24 * US_PER_S
 """Thirty election timeouts: the limit for all members to reach the same index and digest."""
 ROOM_US: Final = 200 * US_PER_MS
@@ -282,7 +283,8 @@ class Cluster:
         the operator means only that the change has begun, so this also waits for joint
         configurations to end.
         """
-        # A forwarded membership change with an unknown outcome may still arrive over a healed link.
+        # A membership change whose outcome the operator never learned may still reach the leader
+        # over a healed link, so allow time for it to arrive.
         if self.operator.has_lost_change:
             self.kernel.run_until(self.kernel.now_us + 100 * US_PER_MS)
         end_us = self.kernel.now_us + PATIENCE_US
@@ -429,7 +431,7 @@ class Cluster:
             raise Stuck(f"no cluster to {what} within {within_us // US_PER_S} s: {self.describe()}")
 
     def close(self) -> None:
-        """Cancel the remaining tasks of all apps, even if closing one of them fails."""
+        """Cancel the remaining tasks of every ``AppClient``, even if closing one client fails."""
         with ExitStack() as ending:
             for client in self.clients:
                 if isinstance(client, AppClient):

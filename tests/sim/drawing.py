@@ -37,9 +37,10 @@ NEWCOMERS: Final = ("add", "promote", "replace")
 ADDED_BEFORE_MS: Final = 3_000
 WILD_FAULTS: Final = ("clock-rate", "clients", "isolate")
 WILD_TIMEOUT_MS: Final = 4_000
-"""The session timeout in ``draw_wild``. A leader expires a session after timeout + grace period on
-its own clock, or half of that sum in real time if the clock runs at double speed. This timeout is
-longer than the grace period, so such a leader expires sessions before their timeout has passed."""
+"""The session timeout in ``draw_wild``, chosen so that a fast clock makes sessions expire too
+early. A leader expires a session after the timeout plus a grace period. If its clock runs at double
+speed, that takes half as long, which is less than the timeout if the timeout exceeds the grace
+period."""
 WILD_LENGTH_MS: Final = 6_000
 THINK_MS_MAX: Final = 8_000
 ROLE_WEIGHTS: Final = {"any": 5, "leader": 3, "follower": 2, "learner": 1}
@@ -91,7 +92,8 @@ def draw(seed: int) -> Plan:
 
 
 def draw_at_level_1(seed: int) -> Plan:
-    """Return the plan for a seed without observers, accounts and large requests."""
+    """Return the part of a seed's plan that needs only feature level 1. It has no observers,
+    accounts or large requests."""
     plan = draw_usual(seed)
     _draw_more(Streams(seed).get("plan/more"), plan)
     return plan
@@ -138,7 +140,8 @@ def _draw_history_drops(stream: random.Random, plan: Plan) -> None:
 def _shorten(plan: Plan) -> None:
     """Compress a long plan's faults and operations into less simulated time.
 
-    Heartbeats are most of the cost of a long run, and an observer adds about 50% more of them.
+    This offsets the processor time that an observer adds. Heartbeats are most of the cost of a long
+    run, and an observer adds about 50% more of them.
     """
     if plan.fault_ms >= SHORTENED_FROM_MS:
         for name in ("fault_ms", "think_ms", "snapshot_ms"):
@@ -277,7 +280,7 @@ def draw_faults(
 ) -> tuple[Fault, ...]:
     """Draw faults of these kinds, on average ``calm_ms`` apart and up to ``length_ms`` long.
 
-    If either argument is 0, its value is drawn too.
+    If ``calm_ms`` or ``length_ms`` is 0, a value for it is drawn at random.
     """
     calm_ms = calm_ms or max(200, fault_ms // stream.choice((8, 15, 25)))
     length_ms = length_ms or stream.choice((400, 1_500, 3_000))

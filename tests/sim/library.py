@@ -31,7 +31,8 @@ HASTE_MS_MAX: Final = 200
 
 
 class LibraryClient:
-    """A client process built on ``Session``. The cluster controls it like a ``SimClient``."""
+    """A simulated client built on ``Session``. ``Cluster`` drives it through the same methods as it
+    does a ``SimClient``."""
 
     def __init__(
         self,

@@ -41,10 +41,11 @@ PROGRAMS_MAX: Final = 6
 
 
 def number(low: int, high: int) -> st.SearchStrategy[int]:
-    """Like ``st.integers``, but assembled from small digits.
+    """Like ``st.integers``, but the examples do not depend on which modules are loaded.
 
     For wide ranges, Hypothesis also draws constants that it finds in the loaded modules, so a test
-    would get different examples alone than in a suite. A digit's range is too narrow for that.
+    would get different examples alone than in a suite. This strategy therefore builds the number
+    from digits of DIGIT_BITS bits, whose range is too narrow for those constants.
     """
     span = high - low + 1
     count = -(-span.bit_length() // DIGIT_BITS)

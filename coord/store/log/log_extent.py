@@ -30,8 +30,8 @@ class LogExtent(NamedTuple):
     terms: tuple[tuple[Index, Term], ...]
     marker: SnapshotMeta | None
     tail: bytes = b""
-    """The first TAIL_BYTES of the last entry batch's record, or empty if there is none. They are an
-    input of ``RaftLog._commit_checksum``."""
+    """The first TAIL_BYTES of the last entry batch's record, or empty if there is none. They go
+    into the checksum by which startup detects a lost disk write (``RaftLog._commit_checksum``)."""
 
     def term(self, index: Index) -> Term | None:
         """Term of an entry or of the marker; None outside the log."""

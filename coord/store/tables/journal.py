@@ -4,8 +4,8 @@ The rows of 64 consecutive indexes form a block, which is stored as one record. 
 depend only on the index, not on how entries were batched.
 
 Rows are appended to the block and to its running checksum. The last, incomplete block stays in
-memory in pieces, because joining them after each batch would copy about 15 KB even for one write.
-``JournalTail.record`` joins them on demand.
+memory as a sequence of pieces, which ``JournalTail.record`` joins on demand. Joining the pieces
+after each applied batch would copy about 15 KB, even for a batch of one write.
 """
 
 from __future__ import annotations
@@ -105,7 +105,8 @@ class JournalWriter:
         self._account(len(key) + len(record), _crc_of(record)[0], 1)
 
     def write(self) -> None:
-        """Move the pending rows to the incomplete block, and update the digest and size."""
+        """Move ``rows`` to the incomplete block, and update the state digest and the tree's
+        size."""
         rows = self.rows
         if not rows:
             return
@@ -113,7 +114,7 @@ class JournalWriter:
         added = b"".join(rows)
         rows.clear()
         totals, new_crc = self._totals, crc32(added, crc)
-        if parts:  # The block's record is replaced by a longer one.
+        if parts:  # The digest already includes the block, with its old checksum.
             totals.digest -= mix64(crc)
         else:
             totals.size += _HEAD_BYTES

@@ -1,4 +1,5 @@
-"""Operator actions: transfers, snapshots, membership changes, upgrades and queries."""
+"""Operator actions that the simulator schedules as faults: leadership transfers, snapshots,
+membership changes, upgrades and queries."""
 
 from __future__ import annotations
 
@@ -40,7 +41,7 @@ def _snapshot(strike: Strike) -> None:
 
 
 def _add(strike: Strike) -> None:
-    """Add a spare server, which runs outside the cluster, as a learner."""
+    """Add a spare server (one that is not yet a member) to the cluster as a learner."""
     spare = _spare(strike)
     strike.in_vain = not spare
     if spare:
@@ -169,8 +170,8 @@ def _ignore(_reply: Reply) -> None:
 
 
 def _noted(strike: Strike, situation: str) -> Callable[[Reply], None]:
-    """Return a callback for an accepted request, which adds 1 to the run's coverage counter
-    ``situation``."""
+    """Return a callback that adds 1 to the run's coverage counter ``situation``. It is meant to be
+    called when an admin request succeeds."""
 
     def note(_reply: Reply) -> None:
         strike.cluster.invariants.reached[situation] += 1

@@ -29,7 +29,8 @@ SLOW_MS: Final = 500
 """A request that takes longer than this is counted as slow."""
 
 Items = Sequence[tuple[int, Any, int, int]]
-"""The requests of one socket read, each as (xid, request, seq, acked)."""
+"""The requests of one socket read, each as (xid, request, seq, acked). ``acked`` is the sequence
+number up to which the client has received the replies to its writes."""
 
 
 class Latencies:
@@ -79,7 +80,8 @@ class Traffic:
         self.tick_ms = -1
         """The time of the last tick in which a request arrived."""
         self.last_request: type | None = None
-        """The type of the last request in that tick's first socket read."""
+        """The type of a recent request, which ``cons`` shows as the last operation. ``_arrived``
+        updates it at most once per tick."""
         self.awaited = 0
         """The timed request's number among the connection's requests, as counted by ``received``,
         or 0 if none is being timed."""
@@ -126,7 +128,8 @@ class NodeTraffic:
         """The number of timed requests that took longer than SLOW_MS, by type."""
         self.limits = LimitHits(clock)
         self.sample: Callable[[Any, Items], None] | None = None
-        """Takes a connection and the requests of one socket read. Set while ``coord top`` runs."""
+        """A callback that is given the connection and the requests of each socket read. It is None
+        unless ``coord top`` is running."""
         self._clock = clock
         self._received = 0
         self._sent = 0

@@ -125,8 +125,8 @@ class Listing:
             check_count(self.path, Stat.unpack(stat).num_children, self.count)
 
     def names(self, limit: int) -> list[str]:
-        """The first ``limit`` names. The result ends early with the name that brings its size to
-        PAGE_BYTES_MAX."""
+        """The first ``limit`` names, or fewer if their total size reaches PAGE_BYTES_MAX. The name
+        that reaches that size is included."""
         names = chain.from_iterable(chunk.names for chunk in self._chunks)
         page = list(islice(names, limit))
         if self.wire_bytes > PAGE_BYTES_MAX:

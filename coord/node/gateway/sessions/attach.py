@@ -3,9 +3,9 @@
 Each open and each attach is a log entry, so all servers agree on a session's latest attach.
 
 A client must never see an older state than it has seen before. If its last revision is ahead of
-this server's applied index, the handshake waits for a bounded time and then fails, and the client
-tries another server. If the revision is ahead of the whole cluster, the cluster was restored or
-recreated and the session has expired.
+this server's applied index, the handshake waits for the server to catch up. If that takes too long,
+the handshake fails and the client tries another server. If the revision is ahead of the whole
+cluster, the cluster was restored or recreated and the session has expired.
 
 A handshake can wait behind a command that takes long to apply. Its session is reported as alive
 meanwhile, so an apply backlog never expires a client that is trying to reconnect.
@@ -356,8 +356,8 @@ class Attachments:
     # --- timeouts and lost connections ------------------------------------------------------------
 
     def review_behind(self) -> None:
-        """Start the handshakes whose revision this server has reached, and fail those that have
-        waited too long. Each call takes the next REVIEWED_AT_ONCE of them in turn."""
+        """Resume the waiting handshakes whose revision this server has applied, and fail those that
+        have waited too long. Each call examines at most REVIEWED_AT_ONCE, in round-robin order."""
         if not self._behind:
             return
         now_ms, applied = self._now(), self._store.machine.applied_index
@@ -410,8 +410,9 @@ class Attachments:
             self._liveness.heard(session)
 
     def _is_foreign(self, entry: _Behind) -> bool:
-        """Whether the session has seen a revision that this cluster never committed. A lagging or
-        isolated server cannot confirm ``entry.round``, so there the result is always False."""
+        """Whether the session has seen a revision that this cluster never committed. On a lagging
+        or isolated server the result is always False, because such a server cannot confirm the read
+        round ``entry.round``."""
         return (
             entry.request.session_id != NO_SESSION
             and self._rounds.confirmed >= entry.round
@@ -436,8 +437,8 @@ class Attachments:
         """
         self._behind.pop(conn, None)
         if conn in self._keys:
-            # The command must not be resent, because a late attach would take the session away from
-            # its client's next connection.
+            # Drop the pending command so that it is not resent. If the client has reconnected, a
+            # late attach would take the session away from the new connection.
             self._take(self._keys[conn])
 
     def unapplied(self) -> Iterable[bytes]:

@@ -43,8 +43,8 @@ LOST_IN_FLIGHT_MAX: Final = 16
 replace SMALL_BYTES_MAX and EXEMPT_IN_FLIGHT_MAX. They are larger, so that a session close that the
 client sent after its last writes is still proposed and releases the session's locks."""
 READ_IN_QUEUE_MAX: Final = 16
-"""The server keeps reading a connection's socket only if fewer than this many connections were
-ahead of it in the queue. Reading from all queued connections would take unbounded memory."""
+"""The server stops reading a connection's socket if the connection joins the queue behind at least
+this many others. Reading from all queued connections would take unbounded memory."""
 _DELETE: Final = "delete znodes (`coord du` shows the largest)"
 
 
