@@ -291,7 +291,8 @@ class RaftNode:
         snapshots.chunk_stored(self._raft, checksum, next_offset)
 
     def chunk_dropped(self, checksum: bytes) -> None:
-        """Report that a chunk cannot be stored now. The driver keeps the partial file."""
+        """Report that a snapshot chunk cannot be stored now. The driver keeps the earlier
+        chunks."""
         snapshots.chunk_dropped(self._raft, checksum)
 
     def chunk_failed(self, checksum: bytes) -> None:
@@ -299,7 +300,8 @@ class RaftNode:
         snapshots.chunk_failed(self._raft, checksum)
 
     def snapshot_installed(self, meta: SnapshotMeta) -> None:
-        """Report that the state machine holds the snapshot, and the durable log starts after it."""
+        """Report that the state machine has loaded the snapshot, and that the durable log continues
+        from the snapshot's last entry."""
         snapshots.installed(self._raft, meta)
 
     def snapshot_unavailable(self, to: NodeId) -> None:
@@ -382,7 +384,7 @@ class RaftNode:
 
     @property
     def awaiting(self) -> set[NodeId]:
-        """The followers whose clients wait for a commit. The driver adds and removes them.
+        """The followers whose clients wait for a commit. The driver keeps this set up to date.
 
         The leader tells such a follower that entries are committed even before that follower has
         acknowledged them.

@@ -33,7 +33,8 @@ def password_key(password: bytes, salt: bytes) -> bytes:
 
 class User(NamedTuple):
     """A user. ``password_version`` is the value that ``Accounts.version`` had just before the
-    password was set. A login with a password loses its roles when this number changes."""
+    password was set. When the password is set again, clients that logged in with the earlier
+    password lose the user's roles."""
 
     roles: tuple[str, ...]
     salt: bytes

@@ -1,7 +1,7 @@
 """Overrides server constants for the duration of a run, with the same values on all servers.
 
-The constants decide how often rare branches run, such as a session checkpoint, a digest sample, a
-watch message in parts, or the limit on writes in flight. No guarantee depends on their values.
+The constants decide how often rare events occur, such as a session checkpoint, a digest sample, a
+watch message that is split into parts, or a full write window. No guarantee depends on the values.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.sim.plan import Plan
 @contextmanager
 def in_force(plan: Plan) -> Iterator[None]:
     """Within the ``with`` block, set the server constants to the plan's values (its *knobs*), and
-    patch in the simulated next version (see ``upgrade``)."""
+    patch in the simulated next release of coord, which tests rolling upgrades (see ``upgrade``)."""
     knobs = plan.knobs_in_force()
     assert knobs.sample_entries % knobs.checkpoint_entries == 0
     numbers: list[tuple[ModuleType, str, object]] = [

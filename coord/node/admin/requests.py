@@ -89,7 +89,7 @@ SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 HISTORY_ROWS_AT_ONCE: Final = 500
 """How many rows of a znode's history are processed before yielding to the event loop. A page can
-have far more rows, because the changes of one transaction are never split across pages."""
+have far more rows than HISTORY_LISTED_MAX, because a transaction is never split across pages."""
 HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
 """A page of history ends once this many bytes of large transactions have been read in search of the
 znode's changes."""
@@ -97,8 +97,9 @@ HISTORY_BYTES_MAX: Final = 512 * KIB
 """The size limit for a page of history, counting values and identities. The revision that exceeds
 the limit is the last one on the page."""
 HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
-"""A page also ends once its encoded ACLs exceed this size. ``_page`` does not decode ACLs longer
-than UNPACED_BYTES_MAX, so it cannot count their identities towards HISTORY_BYTES_MAX."""
+"""A page of history also ends once its encoded ACLs exceed this size. This separate limit is needed
+because ``_page`` does not decode ACLs longer than UNPACED_BYTES_MAX, and so cannot count their
+identities towards HISTORY_BYTES_MAX."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that adds and removes several servers at once.
 
@@ -330,7 +331,7 @@ class Admin:
         if leader == NO_NODE:
             raise NotLeaderError("this operation requires a leader, and none is known; try again")
         if request.op == rq.FINALIZE_UPGRADE:
-            # A leader that runs an older release lacks this operation.
+            # Refuse here if the leader runs an older release, which may not know this operation.
             self._features.require_upgraded(leader)
         self.calls.ask(conn, leader, request, done, as_leader=True)
 
@@ -368,7 +369,8 @@ class Admin:
         del arguments
         status = self._status()
         if conn is not None and conn.needs_login:
-            # Clients identify the cluster before they send it their credentials.
+            # Reveal a few fields without a login, because clients check which cluster they have
+            # reached before they send their credentials.
             probe = {key: status[key] for key in ("cluster", "node", "leader")}
             return [{**probe, "members": [], "login_required": True}]
         settings = self._context.settings
@@ -499,11 +501,11 @@ class Admin:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Search for the start of the page of history that precedes revision ``before``.
+        """Return the oldest revision at or after ``before`` that changed the znode.
 
-        Passing the result to ``history`` as its ``before`` selects the same page without repeating
-        the search. For a client that may not read the znode, ``before`` is returned unchanged.
-        Raises BadArgumentsError, NoAuthError.
+        Given the result as its ``before``, ``history`` returns the same page, but does not have to
+        search for the page's start. ``before`` is returned unchanged if no such revision is found
+        or the client may not read the znode. Raises BadArgumentsError, NoAuthError.
         """
         authorization.require_role(path, READ, who)
         yield from self.reader.load_last_acl(path)

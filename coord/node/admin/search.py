@@ -1,7 +1,7 @@
 """Searches the paths and values of a subtree for a substring, ignoring case, a page at a time.
 
 The server keeps nothing between pages, so a client cancels a search by not asking for the next one.
-A path matches if the client could find it by listing, and a value only if the client may read it.
+The search covers only the paths that the client could list and the values that it may read.
 """
 
 from __future__ import annotations
@@ -119,7 +119,8 @@ class _Page:
         )
 
     def _search(self, value: bytes) -> Steps[list[str] | None]:
-        """The excerpt around the first match. Bytes that are not UTF-8 become U+FFFD."""
+        """Return the excerpt around the first match, or None. Invalid UTF-8 is decoded as
+        U+FFFD."""
         decoder, text = _Decoder("replace"), ""
         for start in range(0, len(value), STEP_BYTES):
             end = start + STEP_BYTES

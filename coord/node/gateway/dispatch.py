@@ -231,8 +231,9 @@ class Dispatcher:
     def _is_due(self, conn: Connection) -> bool:
         """Whether the first queued request can be served now.
 
-        A write may follow the writes in flight at once, unless it is a ``DeferredWrite``. Any other
-        request waits until they are answered and its read round, if it has one, is confirmed.
+        An ordinary write does not wait for the connection's writes in flight. Any other request,
+        including a ``DeferredWrite`` (a write that is ordered like a linearizable read), waits
+        until those writes are answered and its read round, if it has one, is confirmed.
         """
         if not conn.waiting:
             self._rounds.remove_reader(conn)

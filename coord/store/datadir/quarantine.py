@@ -51,8 +51,8 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The result of checking a directory. If it is beyond repair, ``lost_because`` gives the
-    reason, and its server must rejoin the cluster as a new incarnation."""
+    """The result of checking a directory. If the directory is beyond repair, ``lost_because`` gives
+    the reason, and the server must rejoin the cluster as a new incarnation."""
 
     findings: tuple[Finding, ...]
     lost_because: str = ""
@@ -191,7 +191,8 @@ class DirectoryDoctor:
         """
         if diagnosis.lost_because:
             # Move the log first, durably. The other files may be the only evidence that the log has
-            # lost entries. If a crash left the log without them, the next start would accept it.
+            # lost entries. If a crash came after they were moved but before the log was, the next
+            # start would accept the incomplete log.
             parts = [p for p in self._directory.iterdir() if p.name not in _STAYS]
             doomed = sorted(parts, key=lambda path: path.name != LOG)
         else:

@@ -1,11 +1,11 @@
 """Creates a single-member cluster from a backup or a surviving server's data directory.
 
 Only the tree is carried over. The cluster id and history id are new, all sessions end, history is
-dropped, and revisions continue above all earlier ones (``restore_revision``).
+dropped, and revisions continue above all earlier ones (see the module ``restore_revision``).
 
-The state becomes the new directory's first snapshot, from which the first start builds the tree.
-The log is created last, atomically. An interrupted restore is safe because a server refuses a
-directory with snapshots but no log.
+The restored tree is saved as a snapshot in the new directory, and the server loads that snapshot
+when it first starts. The log is created last, atomically. An interrupted restore is safe because a
+server refuses a directory with snapshots but no log.
 """
 
 from __future__ import annotations
@@ -182,7 +182,8 @@ def require_empty(directory: Path, verb: str) -> None:
 
 
 def _keep_revocations(source: Path, target: Path) -> None:
-    """Append the source's revocation lists to those of the new directory. A backup has none."""
+    """Append the source's TLS certificate revocation lists to those of the new directory. A backup
+    has no such lists."""
     try:
         if source.exists():
             lists = source.read_bytes()
@@ -244,8 +245,8 @@ def _read(source: Path) -> Iterator[tuple[SnapshotFile | None, RaftLog | None]]:
 
 
 def _newest_snapshot(source: Path, log: RaftLog) -> SnapshotFile | None:
-    """The newest intact snapshot that the log continues. Returns None if there is none and the log
-    starts at entry 1. Raises CorruptionError if there is none and it starts later."""
+    """Return the newest intact snapshot that the log continues. If there is no such snapshot,
+    return None if the log starts at entry 1, and raise CorruptionError otherwise."""
     problem = "no snapshot exists"
     for path in sorted((source / SNAPSHOTS).glob("*" + SNAPSHOT_SUFFIX), reverse=True):
         try:
@@ -380,8 +381,8 @@ def begin_anew(
 def first_snapshot(
     directory: Path, scratch: Path, members: Membership, wall_ms: int, *payloads: bytes
 ) -> SnapshotMeta:
-    """Apply the new cluster's membership and commands, and save the result as its first
-    snapshot."""
+    """Apply ``members`` and the commands in ``payloads`` to the tree in ``scratch``, and save that
+    tree as the new cluster's first snapshot."""
     snapshot_storage = DirectorySnapshotStorage(directory, verify_in_child)
     with open_machine(scratch) as (env, machine):
         index, term = Index(machine.applied_index + 1), Term(machine.applied_term)

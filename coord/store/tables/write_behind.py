@@ -52,9 +52,9 @@ _SCANNED: Final = ("nodes", "reap")
 """The tables in which the same ranges are scanned again and again."""
 PAGE_BYTES: Final = 4 * KIB
 EARLY_FLUSH_BYTES: Final = 2 * MIB
-"""A flush is due when the buffered bytes reach this size plus PAGE_BYTES per change. Only large
-values can reach that threshold. They do not share pages, so buffering more of them would save no
-page writes and only lengthen the engine's commit."""
+"""A flush is due when the buffered bytes exceed an allowance of PAGE_BYTES per change by this much.
+That happens only with large values. They do not share pages, so buffering more of them would save
+no page writes and only lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A flush that writes at least this much runs on a thread, if the engine supports that."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
@@ -71,7 +71,7 @@ RECORD_BYTES: Final = 128
 STEP_RECORDS: Final = 384
 """Records that one step of a commit or a flush handles."""
 STEP_BYTES: Final = 1 * MIB
-"""A step ends before STEP_RECORDS once it has written or replaced this many bytes."""
+"""A step also ends once the records that it has written or replaced total this many bytes."""
 MERGED_RECORDS: Final = 2_048
 """A commit that changes more than this many records of a table is too slow for one step. Its
 records are added, in steps, to a copy of the table's ``committed`` layer, and the copy then
@@ -96,11 +96,13 @@ class Part:
         self.deleted: list[bytes] = []
         self.large: dict[bytes, tuple[int, int]] = {}
         self.digest = self.added = self.removed = 0
-        """The change of the digest, and the bytes of the new and the old records."""
+        """The amount to add to the state digest, the size of the records written, and the size of
+        the records replaced or deleted."""
 
 
 class BehindTable:
-    """Handle of one table. Commits and flushes can replace ``committed`` and ``flushing``."""
+    """One table of the engine, with its in-memory layers. Do not keep a reference to ``committed``
+    or ``flushing``, because a commit or flush can replace those objects."""
 
     __slots__ = (
         "base",
@@ -198,8 +200,8 @@ class BehindTable:
         return part, done
 
     def merge_ahead(self, parts: list[Part], below: Scan) -> Steps[None]:
-        """Build in ``merged``, in steps, the ``committed`` layer with ``parts`` added. If a flush
-        begins before the commit, it discards ``merged``."""
+        """Set ``merged`` to a copy of ``committed``, and add ``parts`` to the copy in steps. A
+        flush that begins before the commit discards ``merged``."""
         yield
         merged = self.merged = self.committed.copy()
         for part in parts:
@@ -215,7 +217,7 @@ class BehindTable:
 
 
 class _Flush(NamedTuple):
-    """Describes the ``flushing`` layers."""
+    """The applied index and the size of the changes that one flush writes."""
 
     applied: int
     size: int
@@ -236,8 +238,8 @@ class WriteBehind:
         self.damage = engine.damage
         self.commit_checksum: int | None = None
         self.buffer_bytes = WRITE_BUFFER_BYTES
-        """The limit on the memory of unflushed changes. The last commit can exceed the limit,
-        because a commit is never split."""
+        """The limit on the memory of unflushed changes. The commit that fills the buffer can exceed
+        the limit, because a commit is never split."""
         self.head: State | None = None
         """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
@@ -274,8 +276,8 @@ class WriteBehind:
         flushes to reach the disk. If it runs on a thread, ``flush_step`` blocks until the thread
         ends."""
         self.is_waiting = False
-        """Whether the flush is running on a thread, or waiting for the disk before it starts one.
-        Meanwhile ``flush_step`` returns at once."""
+        """Whether the flush is running on a thread, or waiting for earlier flushes to reach the
+        disk before it starts the thread. Meanwhile ``flush_step`` returns at once."""
         self.pins: set[PinnedView] = set()
 
     # --- Environment ----------------------------------------------------------------------------
@@ -434,7 +436,8 @@ class WriteBehind:
             raise
 
     def abort_flush(self) -> None:
-        """Stop the current flush, if there is one. The next flush writes its changes."""
+        """Stop the current flush, if there is one. Its changes stay in memory for the next
+        attempt."""
         if self._steps is not None:
             self._steps.close()
             self._steps = None

@@ -31,9 +31,9 @@ class _Write:
 
 
 class PartSender:
-    """The writes of one gateway that have entries left to send.
+    """Passes a gateway's writes to the ``Forwarder``, large ones a few log entries at a time.
 
-    Invariant: a connection has no later write in flight while one of its writes is listed here.
+    Invariant: while a write has entries left to send, its connection has no later write in flight.
     """
 
     def __init__(self, forwarder: Forwarder) -> None:
@@ -41,7 +41,8 @@ class PartSender:
         self._writes: dict[Connection, _Write] = {}
 
     def send(self, conn: Connection, seq: int, command: bytes) -> None:
-        """Queue an encoded write, or its first parts."""
+        """Send an encoded write. If it is too large for one log entry, send only its first
+        parts."""
         if len(command) <= COMMAND_BYTES_MAX:
             self._forwarder.forward(command)
         else:
