@@ -1,4 +1,5 @@
-"""The output of Raft. The package's docstring gives the driver's full contract."""
+"""``Ready``, the output of Raft to the *driver*, which is the code that does the I/O. The package's
+docstring gives the driver's full contract."""
 
 from __future__ import annotations
 

@@ -87,7 +87,8 @@ class MembershipChange:
     deadline: int
     """The tick at which the leader stops waiting for answers."""
     index: Index | None = None
-    """The log index of the change's first entry, or None until that entry is appended."""
+    """The log index of the change's first entry (the joint configuration, if the voters change), or
+    None until that entry is appended."""
     refusal: str | None = None
     """Why the change was refused, as a ``RaftRefusal`` reason. None unless it was refused."""
 
@@ -142,8 +143,8 @@ class Raft:
         """The answers in the current election or pre-vote, by voter."""
         self.transfer_election = False
         self.pre_vote_asked_at = 0
-        """The tick at which the latest pre-vote began. Answers echo the tick of their request, and
-        those with another tick are ignored."""
+        """The tick at which the latest pre-vote began. Requests carry this value and answers echo
+        it, so that answers to an earlier pre-vote can be ignored."""
 
         self.now = 0
         """Ticks since start."""
@@ -162,8 +163,9 @@ class Raft:
         """The tick at which this server last heard from the leader or, if later, entered the
         term."""
         self.ignore_timeout_now_until = 0
-        """A TimeoutNow that arrives before this tick is ignored. The leader was recently silent, so
-        the message may be a delayed one from a leadership transfer that has been abandoned."""
+        """A TimeoutNow that arrives before this tick is ignored. The tick is set ahead when a
+        silent leader is heard from again, because a message delayed by the silence may belong to a
+        leadership transfer that the leader has since abandoned."""
 
         self._init_leader_state()
         self._start_output()
@@ -199,8 +201,9 @@ class Raft:
         self.must_replicate = False
         """Leader only: there may be something to send at the next Ready."""
         self.awaiting: set[NodeId] = set()
-        """The followers whose clients wait for a commit. The leader tells these followers about
-        commits without waiting for their acknowledgements. The driver maintains this set."""
+        """The followers whose clients wait for a commit. The leader tells such a follower that
+        entries are committed even before the follower has acknowledged them. The driver maintains
+        this set."""
         self.reported_durable = Index(0)
         """Leader only: the highest index that the leader has told a follower is on the leader's
         disk. A follower that forms a majority with the leader may commit up to this index before

@@ -1,4 +1,5 @@
-"""Client programs for quotas, the published membership, reads during faults and tree queries."""
+"""Workloads of simulated clients that exercise quotas, /zookeeper/config, reads during faults and
+ZooKeeper's less common queries."""
 
 from __future__ import annotations
 
@@ -114,7 +115,8 @@ class Directory:
         self._stream = stream
 
     def next(self) -> Intent:
-        """Return a read or, sometimes, a write that must be refused."""
+        """Return a read or, sometimes, a write to /zookeeper/config, which the server must
+        refuse."""
         level = self._stream.choice((programs.LINEARIZABLE, programs.SESSION))
         choices = (
             lambda: get(CONFIG, level),

@@ -37,7 +37,8 @@ def test_a_legal_history_passes() -> None:
 
 
 def test_the_tree_that_the_log_makes_passes() -> None:
-    """A final tree that equals the model's, including the reserved znodes, passes."""
+    """A history passes if its final tree, including the reserved znodes, equals the tree that the
+    reference model builds from the log."""
     made = _legal()
     made.history.final_tree = {p: (n.data, n.stat()) for p, n in made.model.tree.nodes.items()}
 
@@ -212,7 +213,8 @@ def test_a_write_of_a_dead_generation_has_no_effect() -> None:
 
 
 def _unnumbered() -> Handmade:
-    """A ZooKeeper client's history of three sets, in which the second reply was lost."""
+    """A history of three sets, in which the second reply was lost. They come from a ZooKeeper
+    client, so they have no sequence numbers."""
     made = Handmade()
     session = made.open_session()
     made.history.sessions[session] = SessionLife(session, 10_000, is_numbered=False)

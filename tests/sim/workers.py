@@ -1,4 +1,4 @@
-"""Runs many plans in parallel, and yields the results in order of completion.
+"""Runs many simulations in parallel, and yields the results in order of completion.
 
 Each worker is a new interpreter, so that all can be given the same hash seed. A CPU time limit ends
 a run that loops forever. A normal run takes about a second.
@@ -28,7 +28,7 @@ BATCHES_AHEAD: Final = 3
 """The number of batches per worker that are submitted in advance, which bounds the queue."""
 
 Job = int | Plan
-"""A seed, or a whole plan."""
+"""One simulation to run, given as a ``Plan`` or as the seed from which to generate the plan."""
 T = TypeVar("T")
 Runs = Generator[Result, None, None]
 

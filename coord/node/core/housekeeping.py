@@ -134,7 +134,8 @@ class Housekeeping:
         self._log_writer.submit(write, done)
 
     def reap(self, reader: TreeReader) -> None:
-        """On the leader, propose deleting expired TTL znodes, empty containers and idle lock paths.
+        """On the leader, propose deleting expired TTL znodes, empty containers and the parent
+        znodes of unused locks.
 
         The state machine checks each deletion's conditions again when it applies the entry, because
         the znode may have changed since the proposal.

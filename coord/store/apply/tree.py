@@ -200,9 +200,9 @@ class Tree:
         self.tables = tables
         self.limited = limited
         self.measured: tuple[bytes, int, int] | None = None
-        """The (root, znodes, bytes) of a subtree whose quota stats znode the next operation
-        creates. The subtree is counted beforehand, in steps, because the create itself cannot
-        pause."""
+        """The (root path, znode count, bytes) of a subtree, set when the next operation creates the
+        znode that holds the subtree's quota usage. The subtree is counted beforehand, in steps,
+        because the create itself cannot yield to the event loop."""
         self.packed_acl = b""
         """If not empty, an ACL in stored form that the next create or set_acl uses in place of its
         ``acl`` argument. Long ACLs are packed in advance (``long_acls``)."""
@@ -230,8 +230,8 @@ class Tree:
         self.who: list[Any] | None = None
         self._blob = (0, 0)
         self.counted: list[tuple[int, int]] | None = None
-        """The current transaction's (session, change) updates to ephemeral counts, kept for a
-        rollback. None outside a transaction."""
+        """The current multi's (session, change) updates to ephemeral counts, kept for a rollback.
+        None outside a multi."""
         self.reset()
 
     def reset(self) -> None:
@@ -248,8 +248,8 @@ class Tree:
         self.added_nodes = self.added_ephemerals = 0
         """The batch's creates minus its deletes."""
         self.tombstone_bytes = 0
-        """The bytes by which this batch changed the total size of the blobs that only history
-        refers to."""
+        """This batch's net change to the total size of old blobs, which no znode uses but which are
+        kept for history."""
 
     # -- operations, with the arguments and results of coord.model.requests ------------------------
 
@@ -271,7 +271,8 @@ class Tree:
         )
         end: int = PATH_AT + path_length
         # Check that the record belongs to this path, because two paths can have the same key. The
-        # slice is a shortcut that fails for a record with the WIDE flag; ``is_at`` handles those.
+        # slice is a shortcut that fails if the path or ACL is very long (the WIDE flag). ``is_at``
+        # handles that case.
         if record[PATH_AT:end] != raw and not is_at(record, raw):
             raise NoNodeError(path)
         acl = b""
@@ -350,7 +351,7 @@ class Tree:
             quotas.check_room(self, raw, 1, length)
         session = self._claim(key, raw) if form.ephemeral else 0
         self._added_children += 1
-        # Outside a transaction, update the parent immediately. Do the same for a znode under
+        # Outside a multi, update the parent immediately. Do the same for a znode under
         # /zookeeper/quota, because a new quota counts its subtree, which can include this parent.
         if self.counted is None or raw.startswith(_QUOTAS):
             self.write_parent()
@@ -460,7 +461,7 @@ class Tree:
     def write_parent(self) -> None:
         """End a series of creates, or of deletes, under one parent by updating its counters.
 
-        A transaction must call this before an operation of another kind, and at its end.
+        A multi must call this before an operation of another kind, and at its end.
         """
         added, key = self._added_children, self._last_parent_key
         if not added:
@@ -507,9 +508,9 @@ class Tree:
             quotas.charge(self, raw, -1, -Node.of(record).data_length)
 
     def amend(self, key: bytes, record: bytes, data: bytes) -> None:
-        """Replace a znode's data with a value that is small enough to store in the record. This
-        updates quota statistics, so the stat changes only in its data length, and there is no
-        history row or watch event."""
+        """Replace the data of a znode that holds a quota's usage. ``data`` must be small enough to
+        store in the record. The stat changes only in its data length, and there is no history row
+        or watch event."""
         node = Node.of(record)
         self._add_blob_tombstone(record, node)
         fields = node._replace(data_length=len(data), flags=node.flags & ~(BLOB | NULL))
@@ -524,7 +525,7 @@ class Tree:
         decodes it in steps and retries, so an operation must call this before changing anything.
         """
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
-            return  # The open ACL is stored with length 0.
+            return  # The ACL length is 0, which means the open ACL (everyone may do anything).
         who = self._caller()
         # The server's own writes count as a superuser's. They cannot pause to decode a long ACL, so
         # this check must precede the one that raises UnloadedAclError.

@@ -1,8 +1,8 @@
 """The marker file ``suspect``, which records suspected corruption for the next start.
 
-``note`` writes the reason before the server exits. The fatal signal handler writes to the same
-file, because LMDB can crash the process first. If the file is not empty, the next start verifies
-the log in a child process and rebuilds the tree.
+``note`` writes the reason before the server exits. Corrupt data can also crash the process inside
+LMDB before ``note`` is called, so ``faulthandler`` reports fatal signals to the same file. If the
+file is not empty, the next start verifies the log in a child process and rebuilds the tree.
 """
 
 from __future__ import annotations

@@ -2,11 +2,12 @@
 
 A server that starts from an old copy may lack entries that it has acknowledged, and its vote could
 then cause committed entries to be lost. It is safe to move a stopped server's directory to another
-file system, but the result looks like a copy, so the operator must say which it is.
+file system, but the result looks like a copy, so the operator must confirm the move with
+``coord repair --moved``.
 
 The file ``origin`` contains its own inode number and generation, a pair that a file system does not
-reuse. Nothing is detected without inode generations (overlayfs, ZFS), or if a whole volume is
-copied or reverted.
+reuse. A copy of the file has another inode, which does not match its contents. Nothing is detected
+without inode generations (overlayfs, ZFS), or if a whole volume is copied or reverted.
 """
 
 from __future__ import annotations

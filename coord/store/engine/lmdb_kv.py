@@ -34,7 +34,8 @@ from coord.store.engine.writeback import Writeback
 
 DATA_FILE: Final = "data.mdb"
 _LIB_VERSION: Final = 0
-"""LMDB 0.9 files. py-lmdb 3 also bundles LMDB 1.0, whose files 0.9 cannot read."""
+"""Selects LMDB 0.9. py-lmdb 3 also bundles LMDB 1.0, but 0.9 cannot read the files that 1.0
+writes."""
 _TABLES_MAX: Final = 32
 _READERS_MAX: Final = 256
 _META_PAGES: Final = 2

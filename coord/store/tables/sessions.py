@@ -4,6 +4,9 @@ The table is kept in memory. A session's row is written to the tree when the ses
 attached to a connection. Other changes are written by a checkpoint every 1,024 entries. After a
 restart, the changes since the last checkpoint are recovered from the journal.
 
+A *batch* is a group of log entries that are applied in one storage transaction. In this module,
+"committed" refers to that transaction, not to Raft's commit index.
+
 All servers must store identical rows, but a checkpoint may rewrite an unchanged row on one server
 and not on another. A row must therefore depend only on the log, and not on when it was written. For
 example, ``changed_index`` is the last entry that changed the row.
@@ -19,7 +22,7 @@ import msgpack
 from coord.store.tables.schema import CRC_BYTES, NO_CRC, U64
 
 Result = tuple[int, int, tuple[Any, ...]]
-"""The (code, revision, body) of an applied write."""
+"""The (error code, revision, reply body) of an applied write."""
 
 ATTACHES_KEPT: Final = 8
 

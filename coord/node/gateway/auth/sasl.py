@@ -40,8 +40,8 @@ class SaslLogins:
         self._random_bytes = random_bytes
 
     def serve(self, conn: Connection, xid: int, request: rq.Sasl) -> None:
-        """Reply with the server's next SASL token. A failure closes the connection, unless
-        ``allow_sasl_failed_clients`` applies."""
+        """Reply with the server's next SASL token. A failure closes the connection, unless the
+        setting ``zookeeper.allow_sasl_failed_clients`` keeps it open."""
         if conn.sasl.exchange is not None or sasl.is_gssapi(request.token):
             self._kerberos(conn, xid, request.token)
             return
@@ -55,7 +55,7 @@ class SaslLogins:
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
         fields = {"address": conn.address, "user": clip(conn.sasl.user), "reason": str(error)}
         log.warning("SASL login failed", extra=fields)
-        refusal = conn.codec.error(xid, 0, error)  # Encoding the error also audits it.
+        refusal = conn.codec.error(xid, 0, error)  # Encoding also writes the audit record.
         if self._logins.continues_without_sasl(conn, xid, error):
             return
         # The Java client never retries after a refusal. If the server was too busy to check the

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SILENCE_MS: Final = 10_000
-"""Each limit is logged at most this often."""
+"""The shortest interval between two warnings about the same limit."""
 LOGGED_CHARS_MAX: Final = 300
 _CODES: Final = frozenset({TooLargeError.code, LimitError.code})
 _ACL_TOO_LONG: Final = re.compile("an ACL can have at most|the ACL is longer than")

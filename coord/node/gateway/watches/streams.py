@@ -106,8 +106,9 @@ class Streams:
     def fall_behind(self, conn: Connection, heard: Heard, revision: int) -> Heard:
         """Stop queueing events for the streams of a client that reads too slowly.
 
-        The open streams in ``heard`` instead replay the history after ``revision``, at the client's
-        pace. Returns the rest of ``heard``, whose events must still be queued.
+        ``heard`` holds the client's new events, by stream. Its open streams switch to replaying the
+        history after ``revision``, at the client's pace. Returns the rest of ``heard``, whose
+        events must still be queued.
         """
         # A client must receive an event before any reply that reflects the change. A pending reply
         # could overtake the replayed events, so a busy connection does not switch to replay.
@@ -143,7 +144,7 @@ class Streams:
                 if self._registry.is_open(stream):
                     frame = bookmark_frame(conn, stream.watch_id, self._tree.reader.revision)
                     self._replies.send(conn, frame)
-            # Write to the sockets now, so that the scheduler counts that time as part of this step.
+            # Write to the sockets now, so that the time spent writing counts towards this step.
             self._replies.flush()
             yield
 
