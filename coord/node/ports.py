@@ -59,8 +59,8 @@ class Host(Protocol):
     """The process that a node runs in. No method is called while the node is being constructed."""
 
     def after_timer(self) -> None:
-        """Called at least every UPKEEP_MS, so that the host can do its periodic work without a
-        timer of its own."""
+        """Called each time the node's timer fires, which is at least every ``periodic.UPKEEP_MS``,
+        so that the host can do its periodic work without a timer of its own."""
         ...
 
     def on_new_leader(self) -> None:
@@ -166,8 +166,8 @@ class Codec(Protocol):
         ...
 
     def changes(self, events: Sequence[WatchEvent], *, with_values: bool) -> bytes:
-        """Encode a list of events. The result is passed to the method ``events`` as ``changes``. An
-        empty list makes that message a bookmark."""
+        """Encode watch events as the ``changes`` argument of ``Codec.events``. A message without
+        events is a bookmark."""
         ...
 
     def events(

@@ -50,7 +50,8 @@ def joins(entries: LogSlice, other: LogSlice) -> bool:
 
 
 def joined(slices: list[LogSlice]) -> LogSlice:
-    """Merge the first of the consecutive ``slices`` with as many following ones as possible."""
+    """Merge the first of the consecutive ``slices`` with the following ones, up to the first that
+    ``joins`` rejects. That slice and all later ones are left out of the result."""
     entries = slices[0]
     count = 1
     while count < len(slices) and joins(entries, slices[count]):
@@ -114,7 +115,8 @@ class Tail:
         self.last = Index(first - 1)
 
     def evict(self, last: Index, target: int) -> None:
-        """Drop the oldest slices until at most ``target`` bytes remain, but none past ``last``."""
+        """Drop the oldest slices until at most ``target`` bytes remain, but never an entry after
+        index ``last``."""
         count = 0
         size = self.bytes
         while size > target and count < len(self._slices) and self._slices[count].last <= last:

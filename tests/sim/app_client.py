@@ -73,7 +73,8 @@ class _Wire(asyncio.Transport):
 
 
 class AppClient:
-    """A client process that runs an ``App``. The cluster controls it like a ``SimClient``."""
+    """A client process that runs an ``App``. It offers the simulated cluster the same controls as
+    ``SimClient``, the other kind of simulated client."""
 
     def __init__(
         self,

@@ -36,8 +36,8 @@ _CAMPAIGNS: Final = (Role.PRE_CANDIDATE, Role.CANDIDATE)
 
 
 class _Seen:
-    """The state of a running node at its last check, and what the messages that it has received
-    since allow or forbid it to do."""
+    """The state of a running node at its last check, and what the messages delivered to the node
+    allow or forbid it to do."""
 
     def __init__(self, raft: Raft) -> None:
         self.grants: set[tuple[Key, Term]] = set()
@@ -48,7 +48,7 @@ class _Seen:
         """The term and the arrival tick of the latest message from a leader."""
         self.refuses: tuple[NodeId, int] | None = None
         """Set while the node handles a vote or pre-vote request that it must refuse. Holds the
-        candidate and the earlier result of ``_grants_to`` for it, which must not change."""
+        candidate and its ``_grants_to`` count before the request. The count must not change."""
         self.note(raft)
 
     def is_like(self, raft: Raft) -> bool:

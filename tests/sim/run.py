@@ -77,8 +77,8 @@ SITUATIONS: Final = (
     "tree not trusted",
     *rare_paths.PATHS,
 )
-"""The situations that runs count, such as repeated writes, expiries and leader changes. A search
-that never reaches one of them proves nothing about it."""
+"""The situations that each run counts, such as repeated writes, expiries and leader changes. If no
+run reaches a situation, the simulation proves nothing about it."""
 
 
 @dataclass(slots=True)

@@ -108,7 +108,7 @@ class NodeStatus:
     leaders: tuple[Leadership, ...]
     """The recent leaders that this server has seen, oldest first."""
     tls: dict[str, Any] | None = None
-    """Modes, expiry dates and handshake failures; None without TLS."""
+    """The TLS modes, certificate expiry dates and handshake failures; None without TLS."""
     pending_upgrade: dict[str, Any] | None = None
     """The feature level that the cluster could be upgraded to, and the members that prevent the
     upgrade. None unless this server supports a higher level than the cluster's."""
@@ -278,7 +278,7 @@ def _why_no_leader(node: StatusSource, faults: tuple[LinkFault, ...]) -> str:
             f" are needed; start or reconnect server {lost}"
         )
     if broken := [it for it in faults if it.source in reached and it.target in reached]:
-        # /readyz shows this without a login, so it has no addresses.
+        # The text omits addresses, because /readyz shows it without a login.
         pairs = (f"server {it.source} cannot connect to server {it.target}" for it in broken)
         return f"{'; '.join(pairs)}: see `coord status`"
     return f"{len(reached)} of {len(voters)} voters can be reached; an election is under way"

@@ -18,7 +18,8 @@ MAGIC: Final = "coord-peer"
 PROTOCOL: Final = 1
 """Version of the peer protocol this code speaks."""
 PROTOCOL_MIN: Final = 1
-"""The oldest version that this code accepts. Peers may be one version older or newer."""
+"""The oldest version that this code accepts. Two servers can connect if their ranges from
+``PROTOCOL_MIN`` to ``PROTOCOL`` overlap."""
 HELLO_BYTES_MAX: Final = 64 * 1024
 PROCESS_BYTES: Final = 8
 
@@ -32,7 +33,8 @@ class Hello:
     node_id: NodeId
     incarnation: Incarnation
     process: bytes
-    """Random for each process. It distinguishes a reconnect from a second process with this id."""
+    """Random for each process. It distinguishes a reconnect from a second process with the same
+    ``node_id``."""
     to: NodeId = NO_NODE
     """The server that the sender believes it is connected to; 0 if unspecified."""
     cluster_id: bytes = b""
@@ -43,9 +45,9 @@ class Hello:
     """Whether no committed membership has listed this data directory yet.
 
     Only an empty server may bootstrap or be added, and peers never adopt the membership that it
-    reports. It may already hold entries, because a leader replicates to a new member at once and
-    may fail before the change commits. A server that is neither empty nor listed in the membership
-    has been replaced or removed, and is refused.
+    reports. An empty server may already hold log entries, because a leader replicates to a new
+    member at once and may fail before the membership change commits. A server that is neither empty
+    nor listed in the membership has been replaced or removed, and is refused.
     """
     index: int = 0
     """The sender's applied index. Of two hellos, the one with the higher index is taken to have the
@@ -55,8 +57,8 @@ class Hello:
     membership change."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). A server leaves it empty
-    while it does not agree to a bootstrap. That stops peers of every release from bootstrapping,
-    because they require all digests to match."""
+    while it does not agree to a bootstrap. Its peers, even those of older releases, then cannot
+    bootstrap, because they require all digests to match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""
@@ -68,7 +70,8 @@ class Hello:
     observer: bool = False
     """Asks the leader to add this server as an observer. Applies only while ``empty`` is true."""
     publish_client: bool = True
-    """Whether /zookeeper/config may list client addresses."""
+    """Whether the znode /zookeeper/config may list the members' client addresses. It does so only
+    if every member allows it."""
     upgrade_hold: bool = False
     """Asks the leader to raise the feature level only on an operator's request."""
 

@@ -25,11 +25,12 @@ class FormerCluster:
     """Peer addresses of the former cluster's servers that have not joined the new cluster yet."""
     voters: tuple[NodeId, ...]
     session_wait_ms: int
-    """How long the restored server waits after the former cluster has stopped. During this time,
-    clients of the former cluster may still be using their locks."""
+    """How long the restored server waits before it first serves, once it no longer finds the former
+    cluster running. Until then, that cluster's clients may still be using their locks."""
     replaced: bool = False
-    """Whether the wait before the first start is over, so that later starts skip it. The wait also
-    ends if the former cluster still runs at addresses that the new cluster does not use."""
+    """Whether the restored server has finished that wait, so that later starts skip it. The wait
+    ends early if the former cluster runs at addresses that the new cluster does not use, because
+    the new cluster is then a separate copy."""
 
 
 def read(directory: Path) -> FormerCluster | None:

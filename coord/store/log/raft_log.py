@@ -4,9 +4,10 @@ A single writer commits all pending writes in one transaction, while the event l
 The two share a ``LogExtent``, an immutable description of the log's index range and terms that is
 replaced after each commit. Each read uses a new transaction so that no reader pins old pages.
 
-The log starts after ``marker``, the index, term and membership of the last entry that was compacted
-or replaced by a snapshot. Compaction moves the marker immediately. The records below it are never
-read again, and the following transactions each delete a bounded number of them.
+The log starts after the compaction point, which the code calls ``marker``. It holds a membership
+and the index and term of the last entry that was compacted or replaced by a snapshot. Compaction
+moves the marker immediately. The records below it are never read again, and the following
+transactions each delete a bounded number of them.
 """
 
 from __future__ import annotations
@@ -271,7 +272,7 @@ class RaftLog:
         return self._volume.bytes_after(self._snapshot.index if self._snapshot else Index(0))
 
     def bytes_after(self, index: Index) -> int:
-        """Bytes of the entries after ``index``."""
+        """The estimated size of the entries after ``index``."""
         return self._volume.bytes_after(index)
 
     def written_bytes(self) -> int:
@@ -472,7 +473,8 @@ class RaftLog:
         txn.put(record.key, encoded, db=self._meta)
 
     def _end(self, txn: WriteTxn, view: LogExtent) -> None:
-        """Commit ``txn`` with the commit checksum of ``view``, the log's extent after it."""
+        """Commit ``txn`` together with its ``_commit_checksum``. ``view`` is the log's extent after
+        the commit."""
         before, self._env.commit_checksum = self._env.commit_checksum, self._commit_checksum(view)
         try:
             txn.commit()

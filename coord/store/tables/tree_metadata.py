@@ -1,4 +1,4 @@
-"""Reads a tree's metadata within one transaction and verifies its records against it."""
+"""Reads a tree's metadata, and verifies that the tree's records match the metadata."""
 
 from __future__ import annotations
 

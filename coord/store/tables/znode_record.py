@@ -102,7 +102,7 @@ class Node(NamedTuple):
         return tuple.__new__(cls, fields)
 
     def head(self) -> bytes:
-        """The record up to its path."""
+        """Encode the part of the record that precedes the path."""
         return STAMPED.pack(*self[:-3]) + pack_shape(self.flags, self.acl_length, self.path_length)
 
     @property

@@ -1,8 +1,9 @@
 """Expires sessions while this server is the leader.
 
-Extends deadlines from the heartbeat batches of all servers, acknowledges each batch once a quorum
-has confirmed the leadership, and proposes a log entry for each session that has timed out
-(guarantee 4 in docs/guide/guarantees.md). The timing rules are in ``coord.session.expiry``.
+Every server sends its clients' heartbeats to the leader in batches. The leader extends the
+sessions' deadlines, acknowledges each batch once a quorum has confirmed the leadership, and
+proposes a log entry for each session that has timed out (guarantee 4 in docs/guide/guarantees.md).
+The timing rules are in ``coord.session.expiry``.
 
 An acknowledgement promises a client that its session will not expire within one timeout of sending
 the heartbeat, and the client relies on its locks for that long. The leader must therefore not
@@ -61,8 +62,8 @@ class LeaderExpiry:
         """Collects the next value of ``_ending`` while a job searches the log for expiry
         entries."""
         self._ending: set[int] = set()
-        """The sessions whose expiry an earlier leader logged, in entries that this server had not
-        applied when it searched the log."""
+        """The sessions whose expiry entries ``_search`` found in the unapplied part of the log.
+        Their heartbeats are refused."""
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
         """The heartbeat batches that wait for a read round before they are acknowledged. Invariant:
