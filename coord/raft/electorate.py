@@ -57,8 +57,8 @@ class Electorate:
         """The highest value that a majority of the voters has reached.
 
         A joint configuration needs separate majorities of the incoming and the outgoing voters.
-        Each decision then overlaps with any that servers still using only one of the two
-        configurations could make (Raft §6).
+        A server that uses only the old or only the new configuration then cannot reach a
+        conflicting decision, because its majority overlaps with one of those two (Raft §6).
         """
         first = agreed([values[node] for node in self.incoming])
         if not self.outgoing:

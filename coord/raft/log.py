@@ -60,7 +60,8 @@ class RaftLog:
         self.last: Index = last
         """Index of the newest entry. Invariant: equal to ``tail.last``."""
         self.stable: Index = last
-        """The last entry that is durable and that no unfinished write will truncate."""
+        """The last durable entry. A truncation lowers this at once, although the removed entries
+        stay on disk until the driver has written the truncation."""
         self.handed: Index = last
         """The last entry given to the driver to write. Invariant: stable ≤ handed ≤ last."""
         start = Index(max(applied, self.first - 1))
@@ -204,7 +205,7 @@ class RaftLog:
     def may_hand_out(self) -> bool:
         """Whether there are entries to apply and the driver has room for them.
 
-        The limit keeps a backlog in the log instead of in the driver's memory.
+        HANDED_OUT_MAX ensures that a large backlog waits in the log, not in the driver's memory.
         """
         cursor = self.cursor
         return cursor < self.applicable and cursor - self.applied < HANDED_OUT_MAX

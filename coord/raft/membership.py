@@ -83,7 +83,9 @@ def propose(raft: Raft, membership: Membership) -> MembershipChange:
 
 
 def advance(raft: Raft) -> None:
-    """Leader: append the pending change if it is confirmed, or refuse it if its time is up."""
+    """Leader: append the pending change once a majority of the new voters has answered a heartbeat
+    sent after the request. Refuse the change if its deadline passes first, or if a leadership
+    transfer has begun."""
     change = raft.change
     if change is None:
         return
@@ -162,8 +164,9 @@ def _check(raft: Raft, wanted: Membership) -> None:
 def is_caught_up(raft: Raft, progress: Progress) -> bool:
     """Leader only: whether promoting this learner would not delay commits for long.
 
-    The learner must also have the newest configuration entry. Before that, its log may list an
-    earlier incarnation under its id, and it would refuse to vote (``Raft.may_vote``).
+    The learner must also have the newest configuration entry. An older configuration may list the
+    learner's id with an earlier incarnation, and the learner would then refuse to vote
+    (``Raft.may_vote``).
     """
     lag = raft.log.commit - progress.match
     knows_itself = progress.match >= raft.electorate.index

@@ -190,7 +190,9 @@ class MemoryTrees:
         return max(self._disk.trees, default=0)
 
     def open(self, generation: int) -> Environment:
-        """Open a generation. Opening one whose content was lost violates an invariant."""
+        """Open a tree generation. Reports an invariant violation if the tree was copied or was
+        unsynced at a power loss, because the server must rebuild such a tree instead of opening
+        it."""
         tree = self._disk.trees[generation]
         require(
             tree.image is not None,
@@ -264,7 +266,8 @@ class MemorySnapshotStorage:
             raise self._disk.snapshot_error
 
     def verify(self, meta: SnapshotMeta) -> TreeMetadata:
-        """Check the checksum, metadata and digest, as the child process does for a file."""
+        """Check the snapshot's checksum, metadata and digest. A real server runs the same checks in
+        a child process."""
         data = self._disk.parts[meta.checksum]
         image, metadata, _ = open_sealed("snapshot", data)
         if _meta_of(data, metadata) != meta:
@@ -289,7 +292,7 @@ class MemorySnapshotStorage:
 
 
 class _Reserve:
-    """The ``Reserve`` of a simulated disk."""
+    """Preallocated space on a simulated disk, which the server can release when the disk fills."""
 
     size = 64 * 1024 * 1024
 
@@ -317,8 +320,8 @@ def _meta_of(data: bytes, metadata: TreeMetadata) -> SnapshotMeta:
 def open_memory_store(disk: SimDisk, options: StoreOptions) -> MemberStore:
     """Open a server's store on a simulated disk, as ``open_member_store`` does on a directory.
 
-    There is no worker thread. Its work is done immediately, and only the callback with the result
-    is posted to the event loop.
+    Jobs that would run on a worker thread run immediately instead. Only the callback with a job's
+    result is posted to the event loop.
     """
 
     def fresh() -> Identity:

@@ -2,7 +2,7 @@
 
 A server runs the steps of a job until a stopwatch shows that the job's *time slice* has ended, and
 then yields. The simulated clock stands still inside a callback, so no slice would ever end by
-itself.
+itself. ``SlicedLoop`` therefore provides a stopwatch that jumps ahead at random.
 """
 
 from __future__ import annotations

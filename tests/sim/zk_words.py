@@ -95,7 +95,8 @@ def body_of(kind: str, body: Any) -> tuple[Any, ...]:
 
 
 def multi_code(results: list[Any]) -> int:
-    """Return 0 if the transaction succeeded, and otherwise the code TRANSACTION."""
+    """Return 0 if the transaction succeeded. Otherwise return TRANSACTION, the generic error code
+    of a failed transaction."""
     return TRANSACTION if any(kind == _ERROR_PART for kind, _, _ in results) else 0
 
 

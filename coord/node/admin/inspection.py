@@ -38,8 +38,8 @@ BASELINE_MS: Final = 5 * 60_000
 increase since the last baseline but one, so a solved problem disappears from them within two
 intervals."""
 REUSE_MS: Final = 1_000
-"""How long a measurement of the usage of each limit is reused. Measuring is costly, because it
-visits every session and connection."""
+"""Diagnostics report how close the server is to each of its limits. That measurement is cached for
+this long, because it visits every session and connection."""
 INTERVAL_MS_MAX: Final = 3_600_000
 REPORTS: Final = frozenset({rq.DIAGNOSTICS, rq.ACTIVITY})
 

@@ -147,7 +147,7 @@ class StateMachine:
 
     @property
     def replicated_bytes(self) -> int:
-        """Key and record bytes of everything the digest covers."""
+        """The total size of the replicated records and their keys."""
         return self._state.size
 
     @property
@@ -168,8 +168,8 @@ class StateMachine:
 
     @property
     def was_misapplied(self) -> bool:
-        """Whether an older release applied the last entries although it does not support the
-        cluster's feature level. Their results may then be wrong."""
+        """Whether the last entries were applied by an older release that does not support the
+        cluster's feature level. The results of those entries may then be wrong."""
         return self._state.format < min(self.feature_level, NEWEST_FORMAT)
 
     def result_of(self, session: int, seq: int) -> Result | None:
@@ -262,8 +262,9 @@ class StateMachine:
 
         A positive ``changes_max`` lets the batch end early, so that finished results do not wait
         for slow entries. The batch then ends before a slow command if it already has results, or
-        after more than STEP_ACL_BYTES of ACLs. It also ends after a command, such as a transaction,
-        that brings the batch to ``changes_max`` changes or SPILL_BYTES of history.
+        after a step has processed more than STEP_ACL_BYTES of ACLs. It also ends once it has
+        ``changes_max`` changes or more than SPILL_BYTES of history, but this is checked only after
+        commands that miss the fast path (see ``_apply_slice``), such as transactions.
         """
         assert not self._is_applying, "batches are applied one after the other"
         ctx, term = self._ctx, slices[0].term
@@ -451,8 +452,8 @@ class StateMachine:
             self._read_facts(facts)
         state, batch = ctx.end_batch(term)
         if state.format != self._state.format:
-            # The tree's format version has risen. Flush soon, because an older release refuses to
-            # open the tree only once the new version is in the file.
+            # The tree's format version has risen. Flush soon, because until the new version is in
+            # the file, an older release would still open the tree.
             self._env.request_flush()
         self._state = self._env.head = state
         if self._is_sampled(state):

@@ -39,7 +39,8 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class LogEnd:
-    """The last entry of a server's log, which may be ahead of its tree."""
+    """The server's id (``node``), and the term and revision of its last log entry. The log may be
+    ahead of the tree."""
 
     node: int
     term: int

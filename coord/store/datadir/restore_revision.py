@@ -28,8 +28,8 @@ def clock_revision(wall_ms: int) -> int:
 def start_revision(
     source_revision: int, source_wall_ms: int, wall_ms: int, floor: int | None = None
 ) -> int:
-    """The greater of ``clock_revision(wall_ms)`` and ``floor``, rounded up to the index of a
-    session checkpoint.
+    """The greater of ``clock_revision(wall_ms)`` and ``floor``, rounded up to a multiple of
+    SESSION_FOLD_ENTRIES, the interval between session checkpoints.
 
     The source is the data being restored, and ``source_wall_ms`` is the time of its newest write.
     ``floor`` is the operator's ``--revision-floor``. Raises ConfigError if ``floor`` is out of

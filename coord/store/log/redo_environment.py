@@ -1,5 +1,7 @@
 """The log's key-value engine: commits go to a redo file and are checkpointed into LMDB later.
 
+A *commit* here is a storage transaction of the Raft log, not a Raft commit.
+
 The redo file makes commits cheaper: an LMDB commit needs four page writes and two consecutive
 syncs, but a redo record needs one write and one sync. Until its checkpoint, a commit also stays in
 memory, where reads find it. The redo file has two halves. When one is full, a thread copies its
@@ -9,7 +11,8 @@ starts after each MiB of records. Opening replays the commits after the last che
 A crash leaves a prefix of whole commits that includes every commit reported as durable.
 
 Records are written one at a time, so only the newest can be torn. A missing record before a valid
-one is corruption, as is a log that ends before the commit recorded in ``log/commits``.
+one is corruption. So is a log that ends before the newest commit known to be durable, whose number
+``CommitFloor`` keeps in the separate file ``log/commits``.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ CACHED_BYTES_MAX: Final = 16 * MIB
 """Once this many bytes of large records have been checkpointed, the log's LMDB file is dropped from
 the page cache. The file is rarely read again, and would displace the tree's pages."""
 _BASE: Final = b"redo"
-"""The key in the table ``meta`` of the checksummed ``Base``."""
+"""The key under which ``Base`` is stored, with a checksum, in the table ``meta``."""
 
 
 class Base(NamedTuple):
@@ -103,8 +106,9 @@ class RedoEnvironment:
         try:
             self._base = _read_base(engine)
             self._dirty, self._number, self._commit_checksum = self._replayed()
-            """``_number`` and ``_commit_checksum`` describe the newest visible commit, whereas
-            ``commit_checksum`` may already be set for the next one."""
+            """``_dirty`` holds the changes committed since the last checkpoint began. ``_number``
+            and ``_commit_checksum`` describe the newest visible commit, whereas the caller may
+            already have set the public ``commit_checksum`` for the next commit."""
             self.commit_checksum: int | None = self._commit_checksum or None
         except BaseException:
             self._floor.close()
@@ -180,7 +184,7 @@ class RedoEnvironment:
         return self._engine.read()
 
     def write(self) -> RedoWriter:
-        """Begin writing; waits for another writer."""
+        """Begin a write transaction, first waiting for any open one to end."""
         self._turn.acquire()
         return RedoWriter(self, self._turn.release)
 

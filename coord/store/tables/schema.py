@@ -31,7 +31,8 @@ because the format is the only number that they check."""
 
 CRC_BYTES: Final = 4
 NO_CRC: Final = bytes(CRC_BYTES)
-"""The placeholder for the checksum of a changed record. The batch's commit replaces it."""
+"""The placeholder for the checksum of a record that a log entry has just changed. The real checksum
+is filled in when the storage transaction commits."""
 
 U64: Final = struct.Struct(">Q")
 _CRC: Final = struct.Struct(">I")
@@ -39,9 +40,9 @@ _BLOB: Final = struct.Struct(">QH")
 
 HASH_BYTES: Final = 16
 _LONG_NAME_KEPT: Final = 470
-"""How many leading bytes of a long name its key keeps, followed by the name's hash. Together they
-are longer than any name that is stored whole, so the two kinds of key cannot collide. They are
-still short enough for a tombstone's key."""
+"""The key of a long name holds this many of its leading bytes, followed by its hash. That is longer
+than any name that is stored whole, so the two kinds of key cannot collide. It still leaves room
+within LMDB's key size limit for the prefix that a tombstone adds to the key."""
 TOMBSTONE_NODE: Final = b"n"
 TOMBSTONE_BLOB: Final = b"b"
 
@@ -76,7 +77,8 @@ class Tables(NamedTuple):
 COPIED_BYTES_MAX: Final = 4_096
 """Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
-"""Tables whose writers compute the records' checksums themselves, so ``WriteBehind`` adds none."""
+"""The code that writes to these tables computes each record's checksum itself. For the other
+tables, the tree's write buffer (``WriteBehind``) replaces NO_CRC with the checksum."""
 DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 
@@ -140,7 +142,8 @@ class PathKeys:
         self.cache: dict[bytes, bytes] = {}
 
     def prefix(self, parent: bytes) -> bytes:
-        """The common key prefix of the children of ``parent``, which has no trailing slash."""
+        """The common key prefix of the children of ``parent``. Pass the path without a trailing
+        slash, so the root is the empty string."""
         found = self.cache.get(parent)
         if found is None:
             found = parent_hash(parent)
@@ -196,7 +199,8 @@ def children_range(prefix: bytes, after: bytes = b"") -> tuple[bytes, bytes | No
 
 
 def successor(prefix: bytes) -> bytes | None:
-    """The lowest key of this length above all keys that start with ``prefix``, or None."""
+    """The lowest key that is as long as ``prefix`` and sorts after all keys that start with
+    ``prefix``. None if ``prefix`` is all 0xff bytes."""
     number = int.from_bytes(prefix, "big") + 1
     if number >> (8 * len(prefix)):
         return None

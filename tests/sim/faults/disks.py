@@ -51,7 +51,8 @@ def _tree_lost(strike: Strike) -> None:
 
 def _full(strike: Strike) -> None:
     """Fill one server's disk so that the server refuses writes. Sometimes leave so little space
-    that the server also releases the space that it has preallocated for a full disk."""
+    that the server also releases its reserve, the space that it has preallocated for such an
+    emergency."""
     member = strike.whom()
     if member.store is None:
         strike.in_vain = True

@@ -59,7 +59,8 @@ class LongReads:
         }
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
-        """Start the job for one of KINDS, or for a read that ``ShortReads`` has declined."""
+        """Start a job for a request whose type is in KINDS, or for a read that ``ShortReads``
+        cannot answer at once because the value, child list or ACL is large."""
         kind = type(request)
         queue = self._large if kind is rq.Get or kind is rq.GetAcl else None
         self._jobs.add(conn, xid, request, self._steps[kind](conn, xid, request), queue)
@@ -158,7 +159,8 @@ class LongReads:
                 pieces.append(packed_strings(part)[INT.size :])
             if len(sorted_pages) > 1:
                 yield
-        # Native connections get here when the HTTP API lists a session's locks.
+        # The request can also come from the HTTP API, which uses it to list a session's locks and
+        # expects a reply in the native format.
         if not conn.is_zookeeper:
             paths = [path for part in parts for path in part if path in found.paths]
             self._replies.reply(conn, xid, (paths,))
@@ -173,7 +175,7 @@ class LongReads:
         counted."""
         yield from self._tree.reader.load_acl(request.path)
         self._reads.check_readable(conn, request.path)
-        last, counted = "", -1  # The znode is not its own descendant.
+        last, counted = "", -1  # The first page includes the znode itself, which must not count.
         while True:
             page, more = self._tree.reader.look(request.path, last, COUNTED_AT_ONCE)
             counted += len(page)
