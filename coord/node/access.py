@@ -155,16 +155,16 @@ class NodeAccess:
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, int]:
-        """Find where the page of ``history`` for ``before`` starts, yielding to the event loop
-        during the search. Returns an equivalent ``before``, for which ``history`` need not
-        search."""
+        """Search for the start of the page of ``history`` that precedes revision ``before``,
+        yielding to the event loop meanwhile. Passing the result to ``history`` as its ``before``
+        selects the same page without repeating the search."""
         return self._node.admin.history_start(path, before, who)
 
     def history(
         self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
     ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-        """A page of a znode's changes, and the ``before`` of the next page (0 after the last). Only
-        changes that ``who`` may read are included."""
+        """Return a page of a znode's newest changes before revision ``before``, and the ``before``
+        of the next page (0 after the last). Only changes that ``who`` may read are included."""
         return self._node.admin.history(path, before, limit, who)
 
     def walk(
@@ -175,8 +175,9 @@ class NodeAccess:
         visit: Callable[[str, bytes], Generator[None, None, bool]],
         skip: Callable[[str], bool],
     ) -> Generator[None, None, str | None]:
-        """Call ``visit(path, packed Stat)`` for the subtree's znodes that follow ``after``, until
-        it returns True. Returns the ``after`` with which to continue, or None at the end."""
+        """Call ``visit(path, packed Stat)`` for each znode of the subtree that comes after the path
+        ``after``, until ``visit`` returns True. Returns the ``after`` with which to continue, or
+        None at the end."""
         after = cursor_of({"after": after}, path)
         roots = yield from roots_of(lambda: self.reader, path, who)
         walk = SubtreeWalk(lambda: self.reader, roots, who, _WALKED_AT_ONCE, skip)

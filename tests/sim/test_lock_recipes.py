@@ -85,7 +85,8 @@ def test_multi_locks_exclude_each_other_without_deadlock(sim):
 
 
 def test_handover_elects_the_named_candidate_and_never_two(sim):
-    """A handover elects the named candidate if its session lives, and leaders never overlap."""
+    """A handover elects the named candidate if that candidate's session stays open, and there are
+    never two leaders at once."""
     terms, handovers, clients = [], [], {}
 
     async def turn(client, app):

@@ -1,4 +1,8 @@
-"""Tests of the simulator's tools: failure names, plan files, shrinking, statistics and ledgers."""
+"""Tests of the simulator's tools: failure names, plan files, shrinking, statistics and ledgers.
+
+A *plan* describes one simulated run. *Shrinking* simplifies a failing plan while it still fails. A
+*ledger* is a file that records which seeds have been run.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,8 @@ def test_an_exception_is_known_by_its_location() -> None:
 
 
 def test_shrinking_keeps_only_what_matters() -> None:
-    """Shrinking keeps the two of thirty faults that cause a failure and simplifies the rest."""
+    """If a failure needs two of a plan's thirty faults, shrinking keeps only those two. It also
+    reduces the clients to one and resets the settings."""
     plan = replace(draw(5), faults=KILLS, clients=6)
     wanted = {700, 2_100}
     shrinker = _fails_if(lambda it: wanted <= {fault.at_ms for fault in it.faults})
@@ -158,7 +163,8 @@ def test_a_failure_of_another_plan_names_its_file(
 
 
 def test_sums() -> None:
-    """The tally sums operations, but counts a fault or situation only once for each run."""
+    """The tally sums the operations of all runs. For each fault, and each situation of interest
+    such as a repeated write, it counts the runs in which that occurred."""
     tally = Tally()
     tally.add(Result(draw(1), simulated_s=30, cpu_s=0.5, acknowledged=150, faults={"kill": 3}))
     tally.add(

@@ -4,8 +4,8 @@ Each znode is listed with its former and its current state. The result is paged.
 record of earlier pages, so a znode that changed several times can appear on several pages. Only its
 first appearance gives its state as of the requested revision.
 
-Decoding a large journal row can take several requests, which may return empty pages. The listing
-ends only when a page's ``next`` is None.
+A journal *row* holds the changes of one revision. Decoding a large row can take several requests,
+which may return empty pages. The listing ends only when a page's ``next`` is None.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ JOURNAL_WORK_MAX: Final = 6 * MIB
 """The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Only
 unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
-"""The most changes that one page decodes from log entries with many or large changes."""
+"""The budget of one page for decoding large journal rows. Each change costs 1, plus 1 per KiB."""
 LISTED_MAX: Final = 60
 """The most znodes on one page. It is low because finding a deleted znode's last ACL decodes a block
 of the journal."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
-"""A page ends after the znode that brings its total size to this many bytes."""
+"""A page ends once its paths, values and ACLs add up to this many bytes."""
 ACL_BYTES: Final = 8 * STEP_BYTES
 """The budget for decoding and checking the ACLs of one page, in bytes."""
 _LOADS_MAX: Final = 4
@@ -107,7 +107,7 @@ def _expiring_ancestors(
         if _expiring_record(reader(), path):
             yield from reader().load_acl(path)
         tree = reader()
-        record = _expiring_record(tree, path)  # It may have changed during the load.
+        record = _expiring_record(tree, path)  # The znode may have changed while its ACL loaded.
         if not (record and authorization.may_read(tree, path, who)):
             break
         is_short = Node.of(record).acl_length <= UNPACED_BYTES_MAX
@@ -200,7 +200,8 @@ def _earlier_deletes(journal: JournalReader, root: str, first: int, since: int) 
 
 
 def _only_deletes(journal: JournalReader, row: Row, root: str) -> bool | None:
-    """Whether the entry's changes in the subtree are deletes; None if it has none."""
+    """Whether the row's changes in the subtree are all deletes, or None if it has none there. Only
+    the row's first _SAMPLED changes are examined."""
     sample = islice(journal.each_change(row), _SAMPLED)
     inside = [it for it in sample if _is_inside(it, root)]
     return all(change.new is None for change in inside) if inside else None
@@ -368,8 +369,8 @@ class _Page:
         )
 
     def _list_parent(self, path: str) -> None:
-        """Add ``path`` to ``parents`` if it is a container or TTL znode. The journal has no change
-        for a znode that only gained a child."""
+        """Add ``path`` to ``parents`` if it is a container or TTL znode. ``add`` would not find it,
+        because creating a child records no change of the parent in the journal."""
         record = None if path in self.parents else _expiring_record(self._reader, path)
         if record and self._access.may_read(path, self._who):
             self.parents[path] = self._state(path, record)

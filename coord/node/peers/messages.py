@@ -23,9 +23,10 @@ class ForwardRefused(NamedTuple):
 class SessionHeartbeats(NamedTuple):
     """A gateway's report to the leader of the sessions whose clients have been in contact.
 
-    ``pairs`` holds (session, milliseconds since the contact). ``term`` is the sender's term when it
-    completed the batch, or 0 from an older release. ``has_space`` says whether the sender has disk
-    space, and ``fits_without_history`` whether it would accept writes if its history were dropped.
+    ``batch`` identifies the report. ``pairs`` holds (session, milliseconds since the contact).
+    ``term`` is the sender's term when it made the report, or 0 if it runs an older release.
+    ``has_space`` says whether the sender has disk space, and ``fits_without_history`` whether it
+    would accept writes if its history were dropped.
     """
 
     batch: int

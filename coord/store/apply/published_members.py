@@ -54,8 +54,8 @@ def publish_members(ctx: ApplyContext, payload: bytes) -> None:
 def _servers(membership: Membership) -> bytes:
     """One line per member, or b"" if any member has an address that cannot be dialled.
 
-    The check skips members with an ``election_port``. Only a server that a ZooKeeper reconfig
-    request added before the server had started has one.
+    The check skips members with an ``election_port``. That field is set only if a ZooKeeper
+    reconfig request added the server before it had started.
     """
     members = membership.members
     if not all(m.election_port or (can_dial(m.peer) and can_dial(m.client)) for m in members):

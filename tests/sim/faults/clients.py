@@ -59,7 +59,8 @@ def _absent(strike: Strike) -> None:
 def _fates(strike: Strike) -> None:
     """Ask random servers for the results of a session's last writes and of its next, unsent one.
 
-    The session may be open or ended. The operator authenticates with the session's secret.
+    The session may be open or ended. ``operator``, the simulated admin client, authenticates with
+    the session's secret.
     """
     history, operator = strike.cluster.history, strike.cluster.operator
     known = [life for life in history.sessions.values() if life.secret][-SESSIONS_ASKED:]

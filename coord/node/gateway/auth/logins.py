@@ -71,7 +71,8 @@ class Logins:
     # --- logging in -----------------------------------------------------------------------------
 
     def opened(self, conn: Connection) -> None:
-        """Called for a new connection if a login is required."""
+        """Start a new connection's login deadline, and withhold all grants until it logs in. Called
+        only if a login is required."""
         self._anonymous[conn] = self._clock.monotonic_ms() + LOGIN_MS_MAX
         self._authorize(conn)
 
@@ -89,7 +90,9 @@ class Logins:
         self.verifier.verify(request, conn.address, done, logged_in=logged_in)
 
     def _check_ensemble(self, conn: Connection, xid: int, name: str) -> None:
-        """Refuse a client that names an ensemble other than this one. No identity is added."""
+        """Handle an Auth request of the scheme "ensemble", in which a client names the cluster that
+        it expects. Close the connection if that is another cluster. The request adds no
+        identity."""
         names = self._settings.ensemble_names
         if not name or not names or name in names:
             self._replies.reply(conn, xid)

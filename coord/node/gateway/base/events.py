@@ -12,7 +12,8 @@ class GatewayEvents(Protocol):
     """Callbacks from the gateway's shared objects to the ``Node``, which implements them."""
 
     def on_requests(self) -> None:
-        """Requests have arrived and are about to be handled."""
+        """Requests are about to be handled. If the node was idle, it must refresh its cached time
+        and stop skipping ticks."""
 
     def on_resumed(self, conn: Connection) -> None:
         """One of the reasons for pausing a connection has ended, so it may now be possible to serve

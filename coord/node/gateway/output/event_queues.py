@@ -124,7 +124,8 @@ class EventQueues:
         self._matching: tuple[int, Callable[[Connection], bool]] | None = None
         self._full_count = 0
         """Incremented whenever the queues become or stop being full, so it is odd while they are
-        full. A timer compares it to tell whether they have been full without interruption."""
+        full. If it has not changed since ``_shed`` was scheduled, they have been full ever
+        since."""
         self._has_job = False
 
     # --- adding events --------------------------------------------------------------------------
@@ -218,7 +219,7 @@ class EventQueues:
         self._update()
 
     def _abandon(self, conn: Connection, queue: _Queue) -> None:
-        """Discard a connection's queue and close it. Its client catches up after reconnecting."""
+        """Discard the queue and close the connection. The client catches up after reconnecting."""
         self._discard(queue)
         if queue.is_closing or conn.phase is not Phase.CLOSED:
             conn.link.close()

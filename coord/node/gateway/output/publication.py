@@ -100,9 +100,9 @@ class Publication:
     def frames(self, conn: Connection, heard: Heard) -> Iterator[tuple[int, Frame]]:
         """Yield (revision, frame) for the events in ``heard``, in revision order.
 
-        An empty frame only gives the caller a chance to yield to the event loop. Raises
-        CompactedError if an event needs a znode's previous value that is no longer in the retained
-        history.
+        ``heard`` lists the positions in ``events`` that triggered this connection's watches. An
+        empty frame only gives the caller a chance to yield to the event loop. Raises CompactedError
+        if an event needs a znode's previous value that is no longer in the retained history.
         """
         for count, (stream, positions) in enumerate(in_order(heard, self.events), 1):
             if not count % CHECKED_AT_ONCE:
@@ -123,7 +123,8 @@ class Publication:
                 yield self.events[position].revision, self.one_shot(conn, position)
 
     def one_shot(self, conn: Connection, position: int) -> bytes:
-        """The frame of a one-shot or persistent watch. Empty if the client may not receive it."""
+        """Encode ``events[position]`` for a one-shot or, despite the name, a persistent watch.
+        Returns an empty frame if the client may not receive the event."""
         event = self.events[position]
         if not self._may_receive(conn, event):
             return b""
