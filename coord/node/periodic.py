@@ -14,7 +14,8 @@ UPKEEP_MS: Final = 100
 
 
 class PeriodicTasks:
-    """Pairs of (interval in ms, task). Tasks due on the same tick run in the order given."""
+    """Runs ``tasks``, which are pairs of (interval in ms, function). Tasks that are due on the same
+    tick run in the order given."""
 
     def __init__(self, tasks: tuple[tuple[int, Callable[[], None]], ...]) -> None:
         self._tasks = tasks

@@ -181,7 +181,8 @@ def chunk_stored(raft: Raft, checksum: bytes, next_offset: int) -> None:
 
 
 def chunk_dropped(raft: Raft, checksum: bytes) -> None:
-    """Cancel the pending installation, if any. The leader gets no answer and retries later."""
+    """Handle a chunk that the driver could not store: cancel the snapshot's pending installation,
+    if any. The leader gets no answer and retries later."""
     if raft.installing is not None and raft.installing.checksum == checksum:
         raft.installing = None
 

@@ -44,7 +44,8 @@ CLASSES: Final = {
     ),
     "clients": ("clients", "vanish"),
 }
-"""The kinds of fault that ``draw_usual`` chooses from, by class. See ``faults.TABLE``."""
+"""The kinds of fault that ``drawing`` chooses from for every plan, by class. ``faults.TABLE`` maps
+each kind to the function that injects it."""
 FAULTS: Final = tuple(kind for kinds in CLASSES.values() for kind in kinds)
 DIRECTED: Final = ("mute", "absent", "fates", "strand", "demote", "flush-error")
 """Kinds for targeted tests. They are not in FAULTS, so adding one does not change a seed's plan."""
@@ -84,7 +85,7 @@ class Fault:
     """One fault of a plan. ``pick`` seeds the random choices that the other fields leave open."""
 
     at_ms: int
-    """The time since the start of the fault phase."""
+    """When the fault is due, measured from the start of the fault phase (see ``Plan.fault_ms``)."""
     kind: str
     who: str = "any"
     phase: str = ""
@@ -164,19 +165,20 @@ class Plan:
     observers: int = 0
     """Additional servers that ask to join as observers."""
     level: int = 1
-    """The feature level of the version that is installed at first."""
+    """The highest feature level that the servers' software supports before any upgrade."""
     clients: int = 5
     depth: int = 2
     """The number of requests that a client keeps in flight."""
     library_every: int = 2
-    """Every nth client is a ``LibraryClient``, unless it is a ``ZkClient``. 0 means none."""
+    """Every nth client is a ``LibraryClient``, which uses the real client library's ``Session``,
+    unless ``zookeeper_every`` selects it too. 0 means none."""
     zookeeper_every: int = 0
-    """Every nth client is a ``ZkClient``. 0 means none."""
+    """Every nth client is a simulated ZooKeeper client (``ZkClient``). 0 means none."""
     keys: int = 3
     programs: tuple[str, ...] = PROGRAMS
     faults: tuple[Fault, ...] = ()
     fault_ms: int = 6_000
-    """The length of the fault phase."""
+    """The length of the fault phase, the part of the run in which faults are injected."""
     think_ms: int = 15
     """A client's longest pause between requests."""
     operations_min: int = 0

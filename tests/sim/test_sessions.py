@@ -96,7 +96,7 @@ def _told_before(made: Handmade) -> None:
 
 
 def _by_a_new_leader(made: Handmade) -> None:
-    """Move the expiry into a term that began less than one timeout earlier."""
+    """Make a new leader expire the session before a full timeout has passed in its term."""
     made.history.log.append(replace(made.history.log.pop(), term=2))
     _life(made).confirmed_us = _life(made).hold_until_us = -1
 

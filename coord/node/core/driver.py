@@ -67,7 +67,8 @@ class Driver:
         self.proposals = Proposals()
         self.outbox = PeerOutbox(raft.awaiting, transport, clock, loop, self.wake, self._on_dropped)
         self._waiting: deque[Ready] = deque()
-        """The Readys that wait for the log, in order. The first one's write is in progress."""
+        """The Readys that wait for their own or an earlier log write to become durable, oldest
+        first. The first one's write is in progress."""
         self.applier = Applier(
             raft, store, loop, scheduler, events, self.wake, self._wake_for_work, self.fail
         )
@@ -196,7 +197,8 @@ class Driver:
 
     def _propose_queued(self) -> None:
         if len(self._waiting) < WRITES_UNDER_WAY_MAX and self.accepts_proposals:
-            # Commands that stay queued are retried after the log write or at a later tick.
+            # Commands that cannot be proposed now stay queued. They are retried when the current
+            # log write finishes, or at a later tick.
             stamp, batch = self._stamp(), self.proposals.next_batch()
             # Raft refuses if too much is uncommitted, or during a leadership transfer.
             if self.raft.propose([stamp + command for command in batch]) is not None:
@@ -289,7 +291,8 @@ class Driver:
         self._wake_for_work()
 
     def _release(self) -> None:
-        """Release the first waiting Ready, and those after it that have nothing to write."""
+        """Report the first waiting Ready to Raft as persisted, and queue its ``messages_after``. Do
+        the same for the Readys right behind it that have nothing to write."""
         waiting = self._waiting
         released = [waiting.popleft()]
         while waiting and not waiting[0].needs_sync:

@@ -1,7 +1,8 @@
-"""The state digest: Σ mix64(crc32(key ‖ record)) mod 2⁶⁴ over all replicated records.
+"""The state digest, a checksum by which servers check that their replicated records are equal.
 
-A sum is independent of order, so it can be updated incrementally: subtract the old record's summand
-and add the new one's. Both come from the records' existing checksums.
+It is Σ mix64(crc32(key ‖ record)) mod 2⁶⁴ over those records. A sum is independent of order, so it
+can be updated incrementally: subtract the old record's summand and add the new one's. Both come
+from the records' existing checksums.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def mix64(crc: int) -> int:
 
 
 class Totals:
-    """Digest and size of the replicated records while apply changes them.
+    """Digest and size of the replicated records while entries are being applied.
 
     ``digest`` may be any integer equal to the digest mod 2⁶⁴; ``size`` counts key and record bytes.
     """

@@ -43,7 +43,7 @@ class State(NamedTuple):
 
 
 def load_state(txn: ReadTxn, tables: Tables) -> State | None:
-    """The committed state, or None if the environment has not been initialised.
+    """The stored state record, or None if the tree has not been initialised.
 
     Raises CorruptionError, NewerFormatError.
     """

@@ -1,6 +1,7 @@
 """Limits password guesses with token buckets.
 
-Every bucket belongs to a source address, so failures elsewhere never delay a user's login.
+Every bucket belongs to a source address, so wrong guesses from one address never delay a login from
+another.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ in from that address."""
 
 
 def source_of(address: str) -> str:
-    """The host of "host:port", or its /64 network, which one IPv6 client usually controls."""
+    """The address that guesses are counted against: the host of "host:port" or, for IPv6, its /64
+    network, because one client usually controls all of that network."""
     return _source_of_host(address.rpartition(":")[0])
 
 

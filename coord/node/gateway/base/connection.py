@@ -35,7 +35,8 @@ class Phase(IntEnum):
 class Pause(IntEnum):
     """Why a connection's requests are queued instead of served. Each reason is one bit.
 
-    A bit needs no counter, because a paused connection starts no work that would set it again.
+    One bit per reason is enough, without a count of how often it was set, because a paused
+    connection starts no further work that would pause it for the same reason.
     """
 
     RECONFIG = 1
@@ -56,7 +57,7 @@ class Pause(IntEnum):
     LOGIN = 256
     """A credential is being checked."""
     EVENTS = 512
-    """More than REPLY_BURST_BYTES of replies are held back until earlier watch events are sent."""
+    """The replies that are held back behind unsent watch events have exceeded REPLY_BURST_BYTES."""
 
 
 InFlight = tuple[int, int, bytes, int]
@@ -159,8 +160,8 @@ class Connection:
         self._authorize: Callable[[Connection], None] | None = None
         """The callback that recomputes ``_identities_here``, or None if that is up to date."""
         self.is_confined = False
-        """Whether more than ACLs may restrict the client's access: its user's roles, or a required
-        login that it has not made."""
+        """Whether anything besides ACLs may restrict the client: its user's roles, or the lack of a
+        login that this server requires."""
         self.needs_login = False
         """Whether the client is anonymous although this server requires a login."""
         self.sasl = SaslState()
@@ -173,9 +174,9 @@ class Connection:
         self.in_flight: deque[InFlight] = _NOTHING
         """The proposed writes that are not answered yet, oldest first."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
-        """Extra commands that are proposed ahead of a write in flight, and again whenever the write
-        is resent, by the write's sequence number. They come from ``keep_lock_path``, which makes
-        sure that a lock's parent znode exists for a 0.1.0 client."""
+        """By a write's sequence number, the extra commands that are proposed ahead of that write,
+        also when it is resent. ``keep_lock_path`` adds them to make sure that a lock's parent znode
+        exists for a client of version 0.1.0."""
         self.owed: deque[tuple[int, int]] = _NOTHING
         """(seq, size in bytes) of each transaction result that the client has not acknowledged.
         Every server has to keep these results in case the client retries."""
@@ -260,7 +261,8 @@ class Connection:
         self.pause_reasons |= int(reason)
 
     def unpause(self, reason: Pause) -> None:
-        """Clear one reason. The caller serves the queued requests if no other remains."""
+        """Clear one reason. If no other reason remains, the caller must serve the queued
+        requests."""
         self.pause_reasons &= ~int(reason)
 
     @property
@@ -288,7 +290,7 @@ class Connection:
     @property
     def identities_here(self) -> tuple[Identity, ...]:
         """The identities against which this server authorizes reads: the proven ones, the client's
-        ``ip`` identity, and entries that encode the user's current roles and grants."""
+        ``ip`` identity, and extra identities that encode the user's current roles and grants."""
         if self._authorize is not None:
             self._authorize(self)
         return self._identities_here
@@ -296,8 +298,8 @@ class Connection:
     def set_grants(
         self, who: tuple[Identity, ...], *, is_confined: bool, needs_login: bool
     ) -> None:
-        """Update ``identities_here``. ``who`` holds the proven identities and the entries that
-        encode the user's roles and grants."""
+        """Update ``identities_here``. ``who`` holds the proven identities and the extra identities
+        that encode the user's roles and grants."""
         self._identities_here = (*identities_of_address(self.address), *who)
         self._authorize, self.is_confined = None, is_confined
         self.needs_login = needs_login
