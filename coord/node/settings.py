@@ -38,7 +38,8 @@ class NodeSettings:
     feature_level: int = 1
     """The highest feature level that this release supports."""
     hold: bool = False
-    """The feature level rises only on an operator's request."""
+    """The setting ``upgrade.hold``. If true, the feature level rises only on an operator's
+    request."""
     drift_ppm: int = 1_000
     """The assumed bound on clock drift between a client and a server, in parts per million."""
     version: str = "0"

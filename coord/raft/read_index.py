@@ -12,8 +12,8 @@ A follower asks the leader for a read index, under a new context number for each
 The numbers start at a random value, so that a restarted server does not accept an old read index
 that was meant for its previous process.
 
-A follower's request also shows that the follower was in the leader's term after its reads arrived.
-If the two servers are a majority, a round would prove nothing more, so the leader answers at once.
+A follower's request proves what its answer to a round would: that it was still in the leader's term
+after the reads arrived. If the two servers are a majority, the leader therefore skips the round.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Computes a state machine's digest independently, to check the one that the server maintains.
 
 At each commit to the tree, ``LiveDigest`` recomputes the checksum of every changed record. The
-journal stores its rows in blocks. The newest block may be incomplete and not yet stored in a table,
-so it is taken from the in-memory ``JournalTail``.
+digest also covers the journal, which stores its rows in blocks. The newest block may be incomplete
+and not yet stored in a table, so it is taken from the in-memory ``JournalTail``.
 """
 
 from __future__ import annotations

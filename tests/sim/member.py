@@ -58,7 +58,8 @@ POST_MS_MAX: Final = 20
 FREE_BYTES: Final = 1 << 40
 
 Points = Callable[[str], None]
-"""A callback for the named points in ``kills.POINTS``. It may raise Killed."""
+"""A callback that gets the name of each point at which a test can kill the server
+(``kills.POINTS``). It kills the server by raising Killed."""
 
 
 class Member:
@@ -88,7 +89,8 @@ class Member:
         """The simulator's own computation of the state digest, for the state machine that
         ``watch_machine`` wrapped last."""
         self.may_give_up = False
-        """Whether a disk error was injected since the server started, which allows it to exit."""
+        """Whether a disk error was injected since the server started. If so, the server may
+        exit."""
         self.gave_up: Callable[[], None] = lambda: None
         """Called when the server exits after a disk error, to schedule its restart."""
         self.checked_index = -1
@@ -382,7 +384,8 @@ class _CheckedTransport:
 
 
 class _Front:
-    """The server's end of a client connection. It replaces ``coord.server.connection``."""
+    """The server's end of a simulated client connection, in place of
+    ``coord.server.connection``."""
 
     def __init__(self, member: Member, node: Node, end: End, address: str) -> None:
         self._member = member

@@ -22,8 +22,9 @@ PATIENCE_US: Final = 1_000 * US_PER_MS
 class Nemesis:
     """Injects faults between ``start`` and ``stop``.
 
-    ``done`` counts the faults that had a target, by kind. A fault can wait for a *phase*, such as
-    an election. ``in_phase`` counts the faults whose phase occurred in time, by phase.
+    ``done`` counts faults by kind, except those that found nothing to act on. A fault can wait for
+    a *phase*, such as an election. ``in_phase`` counts, by phase, the faults whose phase began
+    within PATIENCE_US.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -33,8 +34,8 @@ class Nemesis:
         self._plan = cluster.plan
         self._kernel = cluster.kernel
         self.active = False
-        """Whether faults may start and end. After ``stop``, ``Cluster.heal`` undoes them instead.
-        """
+        """True between ``start`` and ``stop``. While it is false, the scheduled starts and ends of
+        faults are skipped."""
         self.waiting: list[Fault] = []
         """Faults that are due and waiting for their phase. Checked after every server event."""
 

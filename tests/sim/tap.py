@@ -1,4 +1,4 @@
-"""Records the watch traffic of a native connection in the history."""
+"""Records a native connection's watch requests, replies and events for the checkers."""
 
 from __future__ import annotations
 

@@ -13,7 +13,8 @@ from tests.sim.run import run_plan
 @pytest.mark.simulation
 def test_a_refused_read_is_compared_with_the_model():
     """The checker reports a read that failed with the wrong error, here NoAuth instead of NoNode.
-    It needs the read's revision for that, which the client library's exceptions do not carry."""
+    The checker needs the read's revision, so the recorder must capture it even though the client
+    library's exceptions do not carry it."""
     clusters = []
     plan = Plan(1, nodes=1, clients=1, library_every=1, programs=("tree",), fault_ms=500)
     assert run_plan(plan, alter=clusters.append).problems == []

@@ -2,8 +2,9 @@
 
 Each history row records two times: the leader's time of day, and the log time, which never jumps.
 A row's *offset* is its time of day minus its log time. With correct clocks, the offset is constant
-under one leader. At a change of leader it may grow, but it never shrinks. A row whose offset is not
-between those of the oldest and the newest row was therefore written while a clock was wrong.
+under one leader and grows at a change of leader, because log time stops in between. A row whose
+offset is not between those of the oldest and the newest row was therefore written while a clock was
+wrong.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
     if before is None or after is None:
         return revision
     # A new leader's first entry has no row, so rows with consecutive revisions have the same
-    # leader, and a jump in their offset means that its clock was changed.
+    # leader. A jump in the offset between them means that the leader's clock was changed.
     is_adjacent = after.revision == before.revision + 1
     has_jumped = is_adjacent and abs(_offset_ms(after) - _offset_ms(before)) > SKEW_MS
     is_exact = abs(_offset_ms(newest) - _offset_ms(oldest)) <= SKEW_MS

@@ -1,4 +1,4 @@
-"""Exchanges state digests with the other servers, and stops this one if it has diverged."""
+"""Exchanges state digests with peers, and stops this server if the majority has another digest."""
 
 from __future__ import annotations
 

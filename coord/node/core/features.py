@@ -8,7 +8,7 @@ is raised.
 A member with the setting ``upgrade.hold`` says so in its hello (handshake message), and the level
 then rises only on an operator's request. A leader raises the level only after it has every member's
 hello, so the setting is needed on only one member. The setting is not stored in the log, because
-the older version would not understand such an entry.
+members that have not been upgraded yet would not understand such an entry.
 """
 
 from __future__ import annotations

@@ -94,8 +94,8 @@ class HistoryDropper:
 
     def _propose(self, through: int) -> None:
         # The journal stores a fixed range of revisions in each block, and only complete blocks can
-        # be dropped. Extra copies of the command use up the revisions that remain in the block that
-        # contains ``through``.
+        # be dropped. To complete the block that contains ``through``, propose an extra copy of the
+        # command for each revision that the block still lacks.
         missing = block_end(block_of(through)) - self._store.machine.applied_index
         for _ in range(1 + max(0, missing)):
             self._forwarder.forward(commands.drop_history(through))

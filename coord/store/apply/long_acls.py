@@ -1,6 +1,6 @@
 """Processes long ACLs in steps, yielding in between so that they do not block the event loop.
 
-This covers both the ACL that a write stores and the stored ACL against which it is checked.
+A write can involve two ACLs: the one that it stores, and the existing one that must permit it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ _ACL_AT: Final = {
     bytes(msgpack.packb([kind] * fields))[:2]: at
     for kind, fields, at in ((requests.CREATE, 11, 8), (requests.SET_ACL, 9, 7))
 }
-"""The ACL's position among a command's fields, by the command's msgpack array header and kind."""
+"""The ACL's position among a command's fields. The key is the first two bytes of the packed
+command: msgpack's array header and the command's kind."""
 _NIL: Final = b"\xc0"
 
 

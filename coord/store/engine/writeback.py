@@ -24,13 +24,13 @@ _POLL_S: Final = 0.005
 
 
 class Writeback:
-    """Tracks what commits have written to one file. Writeback is only an optimisation, so no method
-    raises."""
+    """Counts the bytes that commits write to one file, and writes them back on a thread. Writeback
+    is only an optimisation, so no method raises."""
 
     def __init__(self, file: Path) -> None:
         self.expected_bytes = 0
-        """The approximate size of the next commit, or 0 if the caller has not set it. Without it,
-        only the growth of the file is noticed, and not writes to reused pages."""
+        """The approximate size of the next commit, which the caller may set beforehand. If it is 0,
+        only the growth of the file is counted, and writes to reused pages are missed."""
         self._file = file
         self._lock = Lock()
         self._thread: Thread | None = None

@@ -43,7 +43,7 @@ class _Writing:
         self.dones = dones
         self.began_ns = perf_counter_ns()
         self.is_direct = False
-        """Whether the record was submitted to the kernel."""
+        """Whether the record was submitted as an asynchronous direct write."""
         self.thread: Thread | None = None
         """The thread that writes a record which does not fit in the current half."""
         self.error: BaseException | None = None

@@ -26,7 +26,7 @@ class AclLoader:
         number of bytes decoded. ``load`` yields when it exceeds STEP_BYTES."""
         self._last = b""
         """The ACL of the previous ``load``, if it was at most 1 KiB. Neighbouring znodes usually
-        share an ACL, and a repeat is not charged for decoding again."""
+        share an ACL, so the cost of decoding it is added to ``_bytes`` only the first time."""
         self._loads: dict[bytes, Iterator[bool]] = {}
 
     def load(self, packed: bytes) -> Steps[None]:

@@ -28,8 +28,8 @@ class TreeStorage(Protocol):
 
     def open(self, generation: int) -> Environment:
         """Open a generation for reading and writing. Commits are not synced, so a power loss can
-        corrupt the generation, and the caller must have ruled that out. Raises CorruptionError,
-        StorageError."""
+        corrupt the generation. Do not open one that may have been corrupted that way. Raises
+        CorruptionError, StorageError."""
         ...
 
     def make_empty(self, generation: int) -> None:

@@ -52,8 +52,8 @@ class SnapshotPolicy:
     log_behind_transfer_bytes_max: int = 4 << 30
     """The entries after a snapshot that is being sent are kept while they fit in this size."""
     delay_eighths: int = 0
-    """Raises the snapshot threshold by this many eighths. Logs grow at the same rate on all
-    members, so with equal thresholds they would all take snapshots at once."""
+    """Adds this many eighths to the log growth at which a snapshot is due. Logs grow at the same
+    rate on all members, so without different values they would all take snapshots at once."""
 
 
 class SnapshotStore:
@@ -157,10 +157,10 @@ class SnapshotStore:
     def _note_level(self) -> None:
         """Ask for a snapshot if the feature level was raised without a barrier entry.
 
-        A barrier precedes the raise in the log and stops any release that does not support the new
-        level. A leader of an older release may not have written one. After a downgrade, a server
-        that rebuilds its tree would then replay entries that it does not support. With a snapshot
-        taken after the raise, it starts from that snapshot instead, and refuses its format.
+        A barrier is an entry directly before the raise, of a kind that older releases refuse to
+        apply. A leader of an older release might omit the barrier. A downgraded server that
+        rebuilds its tree would then replay entries that it misreads. Given a snapshot from after
+        the raise, the server tries to rebuild from that instead, and rejects its newer format.
         """
         machine = self._recovery.machine
         if machine.feature_level != self._level:
@@ -272,7 +272,7 @@ class SnapshotStore:
         self._log.set_snapshot(self.newest())
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
-        """The verified snapshots that are not ahead of the tree, newest first."""
+        """The verified snapshots whose index is at most the applied index, newest first."""
         return self._kept
 
     def drop_damaged(self, meta: SnapshotMeta) -> None:

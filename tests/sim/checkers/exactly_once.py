@@ -62,8 +62,8 @@ def _same_body(op, again) -> bool:
 
 
 def _check_forgotten(history: History) -> Iterator[str]:
-    """A client acknowledges only results that it has received, so the cluster must still have the
-    result of a write that the client is waiting for."""
+    """No write may be answered with RESULT_UNKNOWN. The cluster may discard a write's result only
+    after the client has acknowledged receiving it."""
     for op in history.ops:
         if op.seq and op.code == RESULT_UNKNOWN:
             yield f"exactly_once/forgotten: the answer to {op} was never acknowledged"

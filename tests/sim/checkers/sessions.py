@@ -5,8 +5,8 @@ rules:
 
 - ``E1``: an ephemeral znode exists only while its session is open.
 - ``E2``: no request of a session succeeds after the session has ended.
-- ``E3``: a session does not expire within one timeout of its last confirmed contact, or while its
-  client may still rely on its holds.
+- ``E3``: a session does not expire within one timeout after its client sent a heartbeat or request
+  that a server confirmed, or while the client still considers its locks valid.
 - ``E4``: a session whose client is gone ends within a bounded time after the cluster has healed.
 - ``E5``: a client is told that its session has expired only after the log has ended it.
 - ``E6``: a leader expires a session only after a full timeout has passed in its own term.
@@ -50,7 +50,8 @@ def check(history: History) -> list[str]:
 
 
 def _check_owners(history: History) -> Iterator[str]:
-    """Check the model itself: when a session ends, none of its ephemeral znodes may remain."""
+    """Replay the log on the reference ``Model``, and check that no ephemeral znode in that model
+    outlives its session."""
     model = Model()
     for entry in history.log:
         answer = model.apply(entry.index, entry.kind, entry.payload)

@@ -6,8 +6,8 @@ connection. Queuing a frame schedules a flush for the next event loop iteration.
 
 A watch event must be sent before any reply that reflects its change (guarantee 3 in
 docs/guide/guarantees.md). Otherwise a client could read the new state while it still assumes that
-the watched znode is unchanged. A flush therefore sends a connection's events first, and passes its
-replies to ``EventQueues`` if some of the events cannot be sent yet.
+the watched znode is unchanged. A flush therefore sends a connection's events first, and queues the
+replies behind any events that cannot be sent yet (see ``EventQueues``).
 """
 
 from __future__ import annotations
@@ -116,9 +116,9 @@ class Replies:
     def event(self, conn: Connection, revision: int, frame: bytes) -> None:
         """Send a watch event.
 
-        The event is written directly to the socket unless a reply may have to precede it. If a
-        change has many watchers, the first ones then get their events while the others' are still
-        being built.
+        The event is written directly to the socket unless a reply may have to precede it. Direct
+        writes let the first watchers of a change get their events while the events for the other
+        watchers are still being built.
         """
         if conn.in_flight or conn in self._dirty:
             conn.outbox.add_at(revision, frame)
@@ -166,7 +166,8 @@ class Replies:
         self.flush()
 
     def resume(self, conn: Connection, reason: Pause) -> None:
-        """Flush and clear a pause reason. Queued requests are served later, never in this call."""
+        """Clear one reason for pausing the connection, and ``flush``. Its queued requests are
+        served later, never in this call."""
         conn.unpause(reason)
         self.flush()
         self._events.on_resumed(conn)

@@ -49,8 +49,8 @@ class ShortListings:
         return listing if listing is not None and listing.stat == stat else None
 
     def read(self, reader: TreeReader, path: str) -> ShortListing | None:
-        """Read and cache the list of an existing znode; None if its children's records are too
-        large to read at once. Raises CorruptionError."""
+        """Read and cache the child names of an existing znode. Returns None if its children's
+        records are too large to read at once. Raises CorruptionError."""
         found = reader.children(path, bytes_max=LISTED_BYTES_AT_ONCE)
         assert found is not None, "the znode was found at this revision"
         if found[2]:
