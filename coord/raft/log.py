@@ -139,7 +139,8 @@ class RaftLog:
     def find_at_most(self, index: Index, term: Term) -> Index:
         """The last index ≤ ``index`` whose term is ≤ ``term``, or ``first - 1`` if there is none.
 
-        Terms never decrease along the log, which allows a binary search.
+        An ``index`` below ``first - 1`` is returned unchanged. Terms never decrease along the log,
+        which allows a binary search.
         """
         low, high = int(self.first) - 1, int(min(index, self.last))
         if high < low:

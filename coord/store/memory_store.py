@@ -190,9 +190,9 @@ class MemoryTrees:
         return max(self._disk.trees, default=0)
 
     def open(self, generation: int) -> Environment:
-        """Open a tree generation. Reports an invariant violation if the tree was copied or was
-        unsynced at a power loss, because the server must rebuild such a tree instead of opening
-        it."""
+        """Open a tree generation. Reports an invariant violation if the tree may be incomplete,
+        because its data directory was copied or power failed before it was synced. The server must
+        rebuild such a tree instead of opening it."""
         tree = self._disk.trees[generation]
         require(
             tree.image is not None,

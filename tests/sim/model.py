@@ -119,7 +119,8 @@ def answer_to(tree: Tree, op: Op) -> Answer:
 
 
 def _part(tree: Tree, kind: str, path: str, op: Op) -> tuple[Any, ...]:
-    """Return one result of a multi-read, in which a list of children has no Stat."""
+    """Return the result of one operation of a multi-read. Unlike a separate ``children`` request,
+    such an operation returns the names without a Stat."""
     code, body = tree.read(kind, path, who=op.who)
     return (code, *(body[:1] if kind == "children" else body))
 

@@ -164,7 +164,8 @@ def _random_calls(stream: random.Random) -> list[Call]:
 
 
 def test_the_search_agrees_with_brute_force() -> None:
-    """The search agrees with exhaustive enumeration on 3,000 random histories of up to 5 calls."""
+    """``is_linearizable`` agrees with trying every order, on 3,000 random histories of up to 5
+    calls."""
     stream = random.Random(1)
     verdicts = set()
     for _ in range(3_000):

@@ -124,7 +124,8 @@ class Applier:
         self._wake_driver()
 
     def add_reads(self, states: list[ReadState]) -> None:
-        """Report each read to ``on_reads_confirmed`` once its read index has been applied."""
+        """Report to ``on_quorum`` that Raft has confirmed these reads, and queue them. Once their
+        read index has been applied, they are reported to ``on_reads_confirmed``."""
         self._reads.extend((state.read_id, state.index) for state in states)
         self._events.on_quorum(max(state.read_id for state in states))
         self._confirm_reads()

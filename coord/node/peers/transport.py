@@ -115,7 +115,8 @@ class _Dialler:
         self.last_address = ""
         """The address of the last attempt, to which ``last_error`` refers."""
         self.is_down = False
-        """Whether the last attempt failed to establish a connection."""
+        """Whether the last attempt failed to reach the peer. A failed TLS handshake does reach
+        it."""
 
 
 class PeerTransport:

@@ -76,7 +76,8 @@ def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
 
 
 def has_list(payload: bytes) -> bool:
-    """Whether an entry is a transaction or an account edit, found without decoding it."""
+    """Whether an entry is a transaction or an account edit, the commands that can hold a long list.
+    Only its first bytes are examined."""
     return is_transaction(payload) or payload.startswith(_ACCOUNTS_HEAD, STAMP.size)
 
 

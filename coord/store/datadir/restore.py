@@ -182,8 +182,8 @@ def require_empty(directory: Path, verb: str) -> None:
 
 
 def _keep_revocations(source: Path, target: Path) -> None:
-    """Append the source's TLS certificate revocation lists to those of the new directory. A backup
-    has no such lists."""
+    """Append the TLS certificate revocation lists in the file ``source`` to ``target``. Do nothing
+    if ``source`` does not exist, as in a restore from a backup."""
     try:
         if source.exists():
             lists = source.read_bytes()

@@ -1,7 +1,7 @@
-"""Holds a table's committed changes in memory, over its stored records, until they are flushed.
+"""Holds a table's committed changes, which override its stored records until they are flushed.
 
-A scan costs about as much as the records that it returns, however large the overlay is. Replaced
-records are looked up as the scan meets them, so only new keys have to be kept in order.
+A scan costs about as much as the records that it returns, however large the overlay is. It looks up
+each stored key in the overlay to find a newer value, so only new keys have to be kept sorted.
 """
 
 from __future__ import annotations

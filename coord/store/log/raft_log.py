@@ -559,8 +559,8 @@ def _within(entries: LogSlice, first: Index, last: Index) -> LogSlice:
 
 
 def _limit_to_bytes(entries: LogSlice, max_bytes: int, *, at_least_one: bool) -> LogSlice | None:
-    """Return ``entries`` itself if it fits, or else its longest prefix that does. If no entry fits,
-    return None, or the first entry with ``at_least_one``."""
+    """Return ``entries`` itself if it fits, or else its longest prefix that does. If not even the
+    first entry fits, return that entry if ``at_least_one`` is set, and None otherwise."""
     if sum(map(len, entries.payloads)) <= max_bytes:
         return entries
     count = 0

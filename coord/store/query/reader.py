@@ -227,11 +227,12 @@ class TreeReader:
     def children(
         self, path: str, after: str = "", limit: int = 0, bytes_max: int = 0
     ) -> Listing | None:
-        """(child names after ``after``, packed Stat, whether there are more), or None.
+        """Return (child names after ``after``, the parent's packed Stat, whether more names
+        follow), or None if the znode does not exist.
 
-        Names are in key order. The page ends after ``limit`` names, or after ``bytes_max`` of
-        records have been read. 0 means no bound, except that a page with a ``limit`` ends early if
-        its records are unusually large.
+        Names are in key order. The page ends after ``limit`` names or ``bytes_max`` bytes of child
+        records, where 0 means no limit. If only ``limit`` is given, a default byte limit applies,
+        which only unusually large records reach.
         """
         if limit and not bytes_max:
             bytes_max = MIB + limit * _USUAL_RECORD_BYTES

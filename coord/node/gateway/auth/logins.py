@@ -56,9 +56,9 @@ class Logins:
         self._replies = context.replies
         self._propose = context.forwarder.forward
         self._accounts: Accounts | None = verifier.accounts()
-        """The accounts as of the last call of ``take_affected``, which compares them with the
-        current ones. None if a login has since used a newer version. The next call then treats
-        every connection as affected."""
+        """The accounts at the last call of ``take_affected``, which compares them with the current
+        ones. None if a login has since been checked against newer accounts, in which case the next
+        call treats every connection as affected."""
         self._identified: dict[Connection, tuple[str, ...]] = {}
         """The connections that have identities. Each maps to the user names, credentials and
         certificate subjects whose account records decide its permissions."""

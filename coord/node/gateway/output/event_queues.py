@@ -169,7 +169,7 @@ class EventQueues:
         return queue is not None and first <= queue.closed_at
 
     def add(self, conn: Connection, publication: Publication, heard: Heard) -> None:
-        """Queue a connection's events of one batch."""
+        """Queue the events that one batch has triggered for a connection."""
         queue = self._queues.get(conn) or self._open(conn, publication.first - 1)
         if queue.is_empty:
             queue.revision = publication.first - 1

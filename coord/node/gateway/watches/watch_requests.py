@@ -76,9 +76,9 @@ class WatchRequests:
                 yield
             event = self._restore(conn, kind, path, request.revision)
             if kind in _ONE_SHOTS and self._tree.reader.is_restricted:
-                # Load the ACL that ``_tell`` checks. ``load_acl`` yields to the event loop if the
-                # ACL is long. It is called even without an event, for the sake of that yield:
-                # ``_restore`` has just spent time reading the long ACL with the znode's record.
+                # Load the ACL that ``_tell`` checks. Do so even if there is no event, because
+                # ``_restore`` has just read the znode's record, which contains the ACL. If the ACL
+                # is long, that was slow, and ``load_acl`` then yields to the event loop.
                 yield from self._tree.reader.load_acl(path)
                 if event is not None:  # The znode may have changed during the load.
                     event = self._restore(conn, kind, path, request.revision)
