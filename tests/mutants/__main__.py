@@ -1,14 +1,14 @@
 """Planted bugs of the whole stack.
 
-    python -m tests.mutants list                  what there is
-    python -m tests.mutants hunt [NAME…]          how many runs notice each; written to the ledger
-    python -m tests.mutants check [NAME…]         is what was noticed still noticed? Else exits 1
-    python -m tests.mutants reach                 does each line run in passing simulations?
-    python -m tests.mutants table                 the ledger as Markdown
-    python -m tests.mutants NAME serve …          a real node with the bug (any coord command)
-    python -m tests.mutants NAME -m MODULE …      any module with the bug, such as a client
+    python -m tests.mutants list              list the bugs
+    python -m tests.mutants hunt [NAME…]      count the runs that catch each bug, and record a seed
+    python -m tests.mutants check [NAME…]     exit with 1 unless each bug is still caught
+    python -m tests.mutants reach             check that each bug's line runs in passing simulations
+    python -m tests.mutants table             print the recorded results as Markdown
+    python -m tests.mutants NAME serve …      run a real server, or any coord command, with the bug
+    python -m tests.mutants NAME -m MODULE …  run any module with the bug, such as a client
 
-The ledger is detection.json, beside this file.
+The results are recorded in detection.json, beside this file.
 """
 
 from __future__ import annotations
@@ -76,13 +76,13 @@ def _search(options: argparse.Namespace) -> int:
             ledger.save([*ledger.load().values(), found])
         _say(json.dumps(asdict(found)) if options.json else _sentence(found))
     progress.end()
-    _say(f"{len(names) - missed} of {len(names)} noticed")
+    _say(f"{len(names) - missed} of {len(names)} caught")
     return 1 if missed else 0
 
 
 def _sentence(record: Record) -> str:
     return (
-        f"{record.name}: noticed in {record.caught} of {record.tried} runs, median"
+        f"{record.name}: caught in {record.caught} of {record.tried} runs, median"
         f" {record.median}, by {', '.join(record.by)}; python -m tests.mutants check {record.name}"
     )
 
@@ -115,9 +115,11 @@ def _parser() -> argparse.ArgumentParser:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("command", choices=("list", "hunt", "check", "reach", "table"))
-    parser.add_argument("names", nargs="*", metavar="NAME", help="these only")
-    parser.add_argument("--first", type=int, default=0, metavar="SEED", help="where to begin")
-    parser.add_argument("--runs", type=int, default=hunting.RUNS_MAX, help="at most, of each")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="only these bugs")
+    parser.add_argument("--first", type=int, default=0, metavar="SEED", help="the first seed")
+    parser.add_argument(
+        "--runs", type=int, default=hunting.RUNS_MAX, help="the most runs for a bug"
+    )
     parser.add_argument("--workers", type=int, default=0, help="0: one per core")
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
     return parser

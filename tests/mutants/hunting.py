@@ -39,7 +39,7 @@ class Missed(Exception):  # noqa: N818 (names the finding)
         crashed = sum(self.crashes.values())
         most = self.crashes.most_common(1)
         why = f"; {crashed} crashed, most often: {most[0][0]}" if most else ""
-        return f"{self.name}: not noticed by {self.runs} runs{why}"
+        return f"{self.name}: not caught in {self.runs} runs{why}"
 
 
 @cache
