@@ -17,7 +17,7 @@ from coord.agent.failover.election import Election
 from coord.agent.failover.session import OPEN_CLIENT
 from coord.agent.tasks import Report
 from coord.cli.agent.config import load
-from coord.model.errors import ConfigError
+from coord.model.errors import ConfigError, SessionExpiredError
 from coord_client import connect
 from coord_client.recipes import LeaderElection
 from tests.polling import until
@@ -254,6 +254,38 @@ async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
     await a.stop()
 
     assert a.ran == ["gain", "gain"]
+
+
+async def test_a_late_gain_is_not_lost_with_the_reply_to_its_deletion(pair, monkeypatch):
+    """The znode is gone, so nothing would ask for the command again."""
+    a, b = await pair.start("gain")
+    await until(lambda: a.ran)
+    delete = a.client.delete
+
+    async def lose_reply(*args, **options):
+        await delete(*args, **options)
+        raise SessionExpiredError("the reply was lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(a.client, "delete", lose_reply)
+        await b.client.put("/db/late", b"")
+        while await b.client.exists("/db/late"):
+            await asyncio.sleep(0.01)
+
+    await until(lambda: a.ran == ["gain", "gain"], pair.lines)
+
+
+async def test_a_late_gain_during_an_outage_is_followed_by_the_leaders(pair):
+    """The leader is elected again with a newer token, but that alone runs no command."""
+    a, b = await pair.start("gain")
+    await until(lambda: a.ran)
+    await b.stop()
+    a.cut_off()
+    async with connect(pair.cluster.hosts) as other:
+        await other.put("/db/late", b"")
+    pair.heal()
+
+    await until(lambda: a.ran == ["gain", "gain"], pair.lines)
 
 
 @pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.long)])

@@ -64,8 +64,8 @@ class Commands:
         """Set from a gain until the loss."""
         self._has_role = False
         self._gains = 0
-        self._gain_token = 0
-        """The token of the leadership under which the last --on-gain was queued."""
+        self._gain_revision = 0
+        """The last --on-gain was queued after this revision, so it answers requests up to it."""
         self._resumed = asyncio.Event()
         self._is_late = False
         """Whether the last --on-gain ended at a time when another host may have been leading."""
@@ -94,7 +94,7 @@ class Commands:
 
     def gain(self, hold: Hold) -> None:
         """This host has become the leader, or has to claim that role again."""
-        self._hold, self._has_role, self._gain_token = hold, True, hold.token
+        self._hold, self._has_role, self._gain_revision = hold, True, hold.token
         self._gains += 1
         if (command := self.settings.on_gain) is None:
             return
@@ -196,17 +196,19 @@ class Commands:
                 await stream.wait_established()
                 while True:
                     stat = await client.exists(znode, timeout_s=math.inf)
-                    if not self._is_confirmed():
+                    if self._hold is None or not self._hold.is_held:
                         # This host only kept its role. The request may be for another leader.
                         self._resumed.clear()
                         await self._resumed.wait()
                         continue
                     if stat:
-                        await client.delete(znode, version=stat.version)
-                        if self._hold is not None and stat.mzxid > self._gain_token:
+                        # The deletion comes last: it can outlast the leadership, or lose its reply.
+                        if stat.mzxid > self._gain_revision:
                             text = "the --on-gain command of a former leader has ended only now"
                             self._report.warning("late_gain", f"{text}; running it here again")
                             self.gain(self._hold)
+                            self._gain_revision = stat.mzxid
+                        await client.delete(znode, version=stat.version)
                     if await anext(stream, None) is None:
                         break
             await asyncio.sleep(_RETRY_S)
