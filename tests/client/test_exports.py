@@ -75,3 +75,22 @@ def test_types_of_attributes_are_exported():
     client = coord_client.connect("localhost")
     assert isinstance(client.admin, coord_client.Admin)
     assert isinstance(coord_client.ReadWriteLock(client, "/a").read, coord_client.BaseLock)
+
+
+def test_both_clients_take_the_same_arguments():
+    """The blocking client's signatures are written by hand, so they could drift apart."""
+
+    def parameters(method):
+        return [
+            (it.name, it.kind, it.default) for it in inspect.signature(method).parameters.values()
+        ]
+
+    shared = [
+        name
+        for name, member in vars(sync.SyncClient).items()
+        if inspect.isfunction(member) and name[0] != "_" and hasattr(coord_client.Client, name)
+    ]
+    assert {"create", "get", "watch"} <= set(shared)
+    for name in shared:
+        expected = parameters(getattr(coord_client.Client, name))
+        assert parameters(getattr(sync.SyncClient, name)) == expected, name
