@@ -131,9 +131,8 @@ RESUMING: Final = (
         (54,),
         "a resumed stream does not repeat what it has told",
         _CATCH_UP,
-        "self._history.after(self._reader(), revision, request.path)",
-        "self._history.after("
-        "self._reader(), max(revision - 1, self._reader().floor), request.path)",
+        "xid, request, revision = stream",
+        "xid, request, revision = stream; revision = max(revision - 1, self._reader().floor)",
     ),
     one(
         "resume-without-replay",
