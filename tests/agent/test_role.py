@@ -229,6 +229,11 @@ async def test_a_leader_that_kept_its_role_claims_it_again_only_after_another(pa
     assert a.ran == ["gain", *["gain"] * is_replaced, "standby"]
 
 
+async def is_late_deleted(client):
+    """Whether the leader has taken the request to run its gain again."""
+    return not await client.exists("/db/late")
+
+
 async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
     """Until the host is elected again, its own gain would make it a second primary."""
     a, b = await pair.start("gain")
@@ -243,13 +248,15 @@ async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
         b.file("gain").unlink()
         await stopping
         pair.heal()
-        while await election.contenders() != ["c", "a"]:
-            await asyncio.sleep(0.01)
+
+        async def is_queued():
+            return await election.contenders() == ["c", "a"]
+
+        await until(is_queued)
 
         assert await other.exists("/db/late")
         await leadership.release()
-        while await other.exists("/db/late"):
-            await asyncio.sleep(0.01)
+        await until(lambda: is_late_deleted(other))
     await until(lambda: a.ran[1:])
     await a.stop()
 
@@ -269,8 +276,7 @@ async def test_a_late_gain_is_not_lost_with_the_reply_to_its_deletion(pair, monk
     with monkeypatch.context() as patch:
         patch.setattr(a.client, "delete", lose_reply)
         await b.client.put("/db/late", b"")
-        while await b.client.exists("/db/late"):
-            await asyncio.sleep(0.01)
+        await until(lambda: is_late_deleted(b.client))
 
     await until(lambda: a.ran == ["gain", "gain"], pair.lines)
 

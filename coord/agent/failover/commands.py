@@ -104,7 +104,7 @@ class Commands:
             # The host can lose its role while an earlier command is still running.
             if self._hold is not None and number == self._gains:
                 await self._run("--on-gain", command, variables)
-                self._is_late = not self._is_confirmed()
+                self._is_late = self._confirmed_hold() is None
                 self._tell_if_late()
 
         self._enqueue(run)
@@ -137,8 +137,9 @@ class Commands:
         if self._telling is not None:
             await asyncio.wait([self._telling], timeout=self._client.cleanup_wait_s)
 
-    def _is_confirmed(self) -> bool:
-        return self._hold is not None and self._hold.is_held
+    def _confirmed_hold(self) -> Hold | None:
+        """The leadership, or None if this host has lost its role or has only kept it."""
+        return self._hold if self._hold is not None and self._hold.is_held else None
 
     def _environment(self, hold: Hold) -> dict[str, str]:
         return {**self.variables, **hold_environment(hold, self._path, "leader")}
@@ -196,7 +197,7 @@ class Commands:
                 await stream.wait_established()
                 while True:
                     stat = await client.exists(znode, timeout_s=math.inf)
-                    if self._hold is None or not self._hold.is_held:
+                    if (hold := self._confirmed_hold()) is None:
                         # This host only kept its role. The request may be for another leader.
                         self._resumed.clear()
                         await self._resumed.wait()
@@ -206,7 +207,7 @@ class Commands:
                         if stat.mzxid > self._gain_revision:
                             text = "the --on-gain command of a former leader has ended only now"
                             self._report.warning("late_gain", f"{text}; running it here again")
-                            self.gain(self._hold)
+                            self.gain(hold)
                             self._gain_revision = stat.mzxid
                         await client.delete(znode, version=stat.version)
                     if await anext(stream, None) is None:
