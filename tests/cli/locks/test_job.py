@@ -267,6 +267,8 @@ def test_job_inherits_the_same_state_as_without_coord(argv):
     """The caller has ignored and blocked signals, an extra descriptor and a closed one."""
 
     def prepare():
+        # A job never inherits an ignored SIGINT, and pytest ignores it when run in the background.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
         for number in (signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD):
             signal.signal(number, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR2})
