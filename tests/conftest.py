@@ -7,6 +7,7 @@ and the session ends with a table of what to install; with ``COORD_REQUIRE=all``
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import importlib.util
 import logging
@@ -33,6 +34,11 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci"))
 # With the default of 700, the cycle collector takes a fifth of the time of collecting the tests.
 gc.set_threshold(10_000)
 traceback.StackSummary.extract = staticmethod(stacks.extract)
+
+# Unless a loop or None has been set, pytest-asyncio 1.2 (`make test-lowest`) creates an event loop
+# that it never closes. The ResourceWarning would fail whichever test is running when the cycle
+# collector frees that loop.
+asyncio.set_event_loop(None)
 
 INSTALLS: Final = {
     "gcc": "apt-get install gcc libc6-dev",
