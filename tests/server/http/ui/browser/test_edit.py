@@ -35,7 +35,7 @@ def test_create_edit_and_delete(tab: Tab, client: SyncClient) -> None:
     sign_in(page)
 
     page.get_by_role("button", name="Create", exact=True).click()
-    page.get_by_label("Name").fill("<i>made & kept")
+    page.get_by_role("dialog").get_by_label("Name").fill("<i>made & kept")
     page.get_by_role("textbox", name="Value").fill("by hand")
     page.get_by_label("Only ann may read or change it").check()
     page.get_by_role("dialog").get_by_role("button", name="Create").click()

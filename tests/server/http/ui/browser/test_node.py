@@ -118,7 +118,7 @@ def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
     client.delete("/then/gone")
     client.create("/then/new")
     page = tab.open("#/tree/then/gone?tab=history")
-    page.get_by_text("deleted").wait_for()
+    page.get_by_role("tabpanel").get_by_text("deleted", exact=True).wait_for()
     page.get_by_role("link", name="view tree").nth(1).click()
     page.get_by_text("This is the tree as of revision").wait_for()
     page.get_by_text("still here").wait_for()
