@@ -209,20 +209,17 @@ class WorkTable:
     def admission(self) -> Callable[[], bool]:
         """Return a function that tells whether the caller may begin new work at that time."""
         owner, enclosing = _current_owner(), _enclosing.get()
-        return lambda: not self.is_closing or self._may_finish(owner, enclosing)
-
-    def _may_finish(self, owner: Owner, enclosing: tuple[Work, ...]) -> bool:
-        """The stopper, and work that has begun, may need further holds in order to end."""
-        return owner is self._stopper or any(
-            each.owner is owner or each in enclosing for each in self._holds
+        return lambda: (
+            not self.is_closing
+            or owner is self._stopper
+            or any(each.owner is owner or each in enclosing for each in self._holds)
         )
 
     def adopt(self, work: Work, hold: Stoppable) -> None:
         """Make the caller the owner of ``work``."""
-        owner = _current_owner()
-        is_late = self.is_stopping and not self._may_finish(owner, _enclosing.get())
-        work.owner = owner
-        if is_late:  # It was granted after the other work had been told.
+        work.owner = owner = _current_owner()
+        if self.is_stopping and owner is not self._stopper:
+            # The owner may have been told through another hold, but may look only at this one.
             hold.tell_to_stop()
         work.is_inside = _client_block.get() >= self._block
         work.cancellations = owner.cancelling() if isinstance(owner, asyncio.Task) else 0
