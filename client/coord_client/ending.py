@@ -86,6 +86,8 @@ class Ending:
             return
         self._background.check_thread()
         self._is_shutdown |= is_shutdown(error)
+        if isinstance(error, KeyboardInterrupt):
+            self._inner.work.is_signalled = True
         is_exit = processes.is_exiting() or not isinstance(error, Exception | None)
         self.stop()
         # Without a block, a thread may have passed its hold on and be doing something else.

@@ -123,6 +123,23 @@ async def test_a_cancelled_get_is_no_attempt(hosts, path):
             await job.release()
 
 
+async def test_a_failure_just_before_the_shutdown_is_no_attempt(hosts, path):
+    """The signal had ended the job's subprocess first, which made a dead letter."""
+
+    async def consume():
+        async with connect(hosts) as own, await WorkQueue(own, path, max_attempts=1).get():
+            asyncio.get_running_loop().call_later(0.001, consumer.cancel)
+            raise ChildProcessError
+
+    async with connect(hosts) as client:
+        queue = WorkQueue(client, path)
+        await queue.put(b"")
+        consumer = asyncio.create_task(consume())
+        await asyncio.gather(consumer, return_exceptions=True)
+        assert not await queue.dead_letters()
+        assert (await queue.get()).attempt == 1
+
+
 @pytest.mark.parametrize("has_block", [False, True])
 async def test_a_shutdown_is_no_attempt(hosts, path, has_block):
     """A deployment that stopped each consumer in turn made a dead letter of a long job."""

@@ -81,9 +81,10 @@ def test_work_finishes_its_step(cluster, style):
 
 
 @pytest.mark.integration
-def test_a_hold_granted_after_sigterm_is_told_to_stop(cluster):
+@pytest.mark.parametrize("style", ["next-in-line", "nested-in-line"])
+def test_a_hold_granted_after_sigterm_is_told_to_stop(cluster, style):
     """Its work ran until SIGKILL."""
-    with candidate(cluster.hosts, "next-in-line", "/line") as process:
+    with candidate(cluster.hosts, style, f"/{style}") as process:
         assert process.stdout.readline() == "leading\n"
         assert stop(process) == (0, "")
 
@@ -110,12 +111,16 @@ def test_a_job_that_fails_while_its_client_closes_uses_its_attempt(cluster):
 
 
 @pytest.mark.integration
-def test_a_job_that_fails_after_sigterm_keeps_its_attempt(cluster):
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 0), (signal.SIGINT, -2)])
+def test_a_job_that_fails_after_a_signal_keeps_its_attempt(cluster, number, status):
     """A restart of the service made it a dead letter."""
-    with candidate(cluster.hosts, "failing", "/failing") as process:
+    path = f"/failing-{number}"
+    with candidate(cluster.hosts, "failing", path) as process:
         assert process.stdout.readline() == "leading\n"
-        assert stop(process) == (0, "")
-    with sync.connect(cluster.hosts) as client, client.work_queue("/failing").get(5) as job:
+        code, complaints = stop(process, number)
+    assert code == status
+    assert complaints.endswith("KeyboardInterrupt\n") if status else not complaints
+    with sync.connect(cluster.hosts) as client, client.work_queue(path).get(5) as job:
         assert job.attempt == 1
 
 

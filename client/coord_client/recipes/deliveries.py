@@ -181,6 +181,7 @@ class Delivery:
         self._item = item
         self._count = f"claims/{item}.attempts"
         self.attempt: Final = attempt
+        self.is_limited: Final = deliveries.max_attempts < math.inf
         count = rq.Create(queue / self._count, b"%d" % attempt, (), CreateMode.PERSISTENT, 0)
         self.operations: Final = (rq.Check(queue / f"items/{item}", -1), *clearing, count)
         """What the transaction that claims the item must do as well."""

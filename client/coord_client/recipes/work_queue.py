@@ -53,6 +53,8 @@ BACKOFF_S: Final = 1.0
 _SPARE_NAMES: Final = 32
 """Unclaimed items per page, to fall back on when other consumers win the first ones."""
 _ATTEMPTS_IN_ORDER: Final = 3
+_SIGNAL_S: Final = 0.1
+"""How long a program may take to handle a signal that has ended its subprocesses."""
 
 
 async def _cluster_time_ms(queue: Directory) -> int:
@@ -227,11 +229,27 @@ class Job(Hold):
             await self._complete()
         else:
             self._has_failed |= issubclass(kind, Exception)
-            # A signal can cause any error, for example by ending a subprocess too.
-            table = self._client.work
-            is_exit = table.is_signalled or (kind is SystemExit and table.is_stopping)
+            is_exit = kind is SystemExit and self._client.work.is_stopping
             self._is_interrupted |= is_exit or is_shutdown(error) or self._has_reported_revocation
-            await super().__aexit__(kind, error, trace)
+            try:
+                await self._wait_signal()
+            finally:
+                await super().__aexit__(kind, error, trace)
+
+    async def _wait_signal(self) -> None:
+        """Excuse a failure that comes with a shutdown, whichever of the two is seen first.
+
+        systemd and terminals signal all processes of a program. A job can therefore fail because
+        its subprocess has died, just before the program handles its own signal. Only a consumer
+        that limits the attempts has reason to wait for that.
+        """
+        if self._delivery.is_limited and not (self._is_interrupted or self._is_settled):
+            try:
+                await asyncio.sleep(_SIGNAL_S)
+            except asyncio.CancelledError:
+                self._is_interrupted = True
+                raise
+        self._is_interrupted |= self._client.work.is_signalled
 
     async def _complete(self) -> None:
         if self._is_settled:

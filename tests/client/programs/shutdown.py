@@ -71,15 +71,16 @@ def in_pool_block():
         threading.Event().wait()
 
 
-def next_in_line():
+def next_in_line(is_nested):
     """The first thread's release grants the lock to the second, after the signal."""
 
-    def work():
-        with client.lock(PATH) as hold:
+    def work(number):
+        outer = client.lock(f"{PATH}-{number}") if is_nested else nullcontext()
+        with outer, client.lock(PATH) as hold:
             hold.wait_lost()
 
     with sync.connect(HOSTS, **OPTIONS) as client, ThreadPoolExecutor() as pool:
-        futures = [pool.submit(work) for _ in range(2)]
+        futures = [pool.submit(work, number) for number in range(2)]
         while len(client.lock(PATH).contenders()) < 2:
             pass
         threading.Timer(0.2, say, ["leading"]).start()
@@ -90,14 +91,13 @@ def failing_job():
     """The shutdown makes a job fail, as a signal to all processes of a service does."""
 
     def work():
-        with queue.get():
-            say("leading")
+        with client.lock(f"{PATH}-probe") as probe, queue.get():
+            threading.Timer(0.2, say, ["leading"]).start()
             probe.wait_lost()
             raise ChildProcessError
 
-    with sync.connect(HOSTS, **OPTIONS) as client, ThreadPoolExecutor() as pool:
+    with ThreadPoolExecutor() as pool, sync.connect(HOSTS, **OPTIONS) as client:
         queue = client.work_queue(PATH, max_attempts=1)
-        probe = pool.submit(client.lock(f"{PATH}-probe").acquire).result()
         queue.put(b"")
         pool.submit(work).exception()
 
@@ -281,7 +281,8 @@ else:
         "thread": lambda: (on_thread(), threading.Event().wait()),
         "thread-after-main": on_thread,
         "pool-block": in_pool_block,
-        "next-in-line": next_in_line,
+        "next-in-line": lambda: next_in_line(False),
+        "nested-in-line": lambda: next_in_line(True),
         "failing": failing_job,
         "passed-on": passed_on,
         "joined": lambda: joined(False),
