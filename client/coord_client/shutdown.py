@@ -24,8 +24,10 @@ from coord_client.processes import (
     begin_exit,
     close_before_threads,
     interrupt_clients,
+    is_signalled,
     other_threads,
 )
+from coord_client.work import signal_check
 
 T = TypeVar("T")
 
@@ -64,10 +66,15 @@ def run(
     loop = runner.get_loop()
     task: asyncio.Task[Any] | None = None
 
+    def has_signal() -> bool:
+        # The runner handles Ctrl-C, and has no public way to tell it from another cancellation.
+        return handler.received_s is not None or getattr(runner, "_interrupt_count", 0) > 0
+
     async def in_main_task() -> T:
         # A second task would hang or cancel a program that waits for or cancels all other tasks.
         nonlocal task
         task = asyncio.current_task()
+        signal_check.set(has_signal)
         try:
             return await main
         except asyncio.CancelledError:
@@ -111,6 +118,7 @@ def exit_on_sigterm(*, status: int = 0) -> None:
     """
     _check_caller("exit_on_sigterm()", "start the program with coord_client.run(main()) instead")
     _check_status(status)
+    signal_check.set(is_signalled)
     _Handler(partial(_exit, status))
 
 

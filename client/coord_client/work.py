@@ -33,6 +33,8 @@ calling_thread: Final[ContextVar[threading.Thread | None]] = ContextVar(
     "coord_calling_thread", default=None
 )
 """The thread for which a task of the blocking client acts."""
+signal_check: Final[ContextVar[Callable[[], bool]]] = ContextVar("coord_signal_check")
+"""Under ``run`` or ``exit_on_sigterm``, tells a task whether a signal has begun the shutdown."""
 _enclosing: Final[ContextVar[tuple[Work, ...]]] = ContextVar("coord_work", default=())
 """The work that the current task is part of. The tasks that it starts inherit this."""
 _main_blocks: Final[set[Work]] = set()

@@ -123,8 +123,8 @@ async def test_a_cancelled_get_is_no_attempt(hosts, path):
             await job.release()
 
 
-async def test_a_failure_just_before_the_shutdown_is_no_attempt(hosts, path):
-    """The signal had ended the job's subprocess first, which made a dead letter."""
+async def test_a_failure_counts_although_its_task_is_then_cancelled(hosts, path):
+    """A consumer that was cancelled after each failure never made a dead letter."""
 
     async def consume():
         async with connect(hosts) as own, await WorkQueue(own, path, max_attempts=1).get():
@@ -136,8 +136,8 @@ async def test_a_failure_just_before_the_shutdown_is_no_attempt(hosts, path):
         await queue.put(b"")
         consumer = asyncio.create_task(consume())
         await asyncio.gather(consumer, return_exceptions=True)
-        assert not await queue.dead_letters()
-        assert (await queue.get()).attempt == 1
+        assert await queue.get_nowait() is None
+        assert len(await queue.dead_letters()) == 1
 
 
 @pytest.mark.parametrize("has_block", [False, True])

@@ -125,6 +125,17 @@ def test_a_job_that_fails_after_a_signal_keeps_its_attempt(cluster, number, stat
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize(("name", "status"), [("SIGTERM", 0), ("SIGINT", 130)])
+def test_a_task_that_fails_just_before_a_signal_keeps_its_attempt(cluster, name, status):
+    """It became a dead letter unless the program cancelled the task at once."""
+    with candidate(cluster.hosts, f"run-failing-{name}", f"/{name}") as process:
+        assert process.communicate(timeout=30) == ("", "")
+    assert process.returncode == status
+    with sync.connect(cluster.hosts) as client, client.work_queue(f"/{name}").get(5) as job:
+        assert job.attempt == 1
+
+
+@pytest.mark.integration
 @pytest.mark.parametrize("style", ["run", "blocking", "thread-after-main"])
 def test_an_interrupted_job_can_report_a_failure(cluster, style):
     """Kubernetes takes the status 0 for success."""

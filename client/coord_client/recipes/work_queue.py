@@ -44,7 +44,7 @@ from coord_client.session import ConnectionState
 from coord_client.statements import ASYNC_ONLY
 from coord_client.transaction import Operations
 from coord_client.values import Created
-from coord_client.work import is_shutdown
+from coord_client.work import is_shutdown, signal_check
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999
@@ -243,13 +243,16 @@ class Job(Hold):
         its subprocess has died, just before the program handles its own signal. Only a consumer
         that limits the attempts has reason to wait for that.
         """
-        if self._delivery.is_limited and not (self._is_interrupted or self._is_settled):
-            try:
+        has_signal = signal_check.get(lambda: False)
+        try:
+            if self._delivery.is_limited and not (self._is_interrupted or self._is_settled):
                 await asyncio.sleep(_SIGNAL_S)
-            except asyncio.CancelledError:
-                self._is_interrupted = True
-                raise
-        self._is_interrupted |= self._client.work.is_signalled
+        except asyncio.CancelledError:
+            # It takes a signal to interrupt a thread, but the failure itself may cancel a task.
+            self._is_interrupted |= self.work.thread is not None
+            raise
+        finally:
+            self._is_interrupted |= self._client.work.is_signalled or has_signal()
 
     async def _complete(self) -> None:
         if self._is_settled:

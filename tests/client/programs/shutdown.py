@@ -102,6 +102,24 @@ def failing_job():
         pool.submit(work).exception()
 
 
+async def failing_task(number):
+    """A job fails just before the signal, which does not cancel the job's task."""
+
+    async def work():
+        async with await queue.get():
+            asyncio.get_running_loop().call_soon(signal.raise_signal, number)
+            raise ChildProcessError
+
+    async with coord_client.connect(HOSTS, **OPTIONS) as client:
+        queue = coord_client.WorkQueue(client, PATH, max_attempts=1)
+        await queue.put(b"")
+        working = asyncio.gather(work(), return_exceptions=True)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await working
+
+
 def passed_on():
     """The main thread acquires a lock for a thread that enters no block."""
     client = sync.connect(HOSTS, **OPTIONS).start()
@@ -264,6 +282,8 @@ if STYLE == "run":
     coord_client.run(main())
 elif STYLE == "run-job":
     coord_client.run(main(), sigterm_status=143)
+elif STYLE.startswith("run-failing-"):
+    coord_client.run(failing_task(signal.Signals[STYLE.removeprefix("run-failing-")]))
 elif STYLE == "run-stuck":
     coord_client.run(call(stuck))
 elif STYLE == "run-fork":
