@@ -247,6 +247,7 @@ class Client:
 
         :meta private:
         """
+        self._connector.defer_takeover()
         await self._close(self._stop)
 
     async def _close(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -328,7 +329,8 @@ class Client:
     def hold_until_ms(self) -> int:
         """The ``clock_ms`` time before which the session cannot expire.
 
-        Do not cache the value: each acknowledged heartbeat advances it.
+        Do not cache the value: each acknowledged heartbeat advances it, and with ``takeover_s`` a
+        lost connection moves it back.
         """
         return self._session.hold_until_ms
 

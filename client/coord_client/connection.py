@@ -120,6 +120,10 @@ class Connector:
         self._clock_ms = clock_ms
         self._spread = spread
         self._link: Link | None = None
+        self._watched: Link | None = None
+        """The connection whose server would take a close for a crash. It stays open until the next
+        attach, even after the client has left it for another server."""
+        self._has_warned_of_takeover = False
         self._is_proven = False
         """Whether the node at the other end of ``_link`` has served us."""
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -159,8 +163,43 @@ class Connector:
             task.cancel()
         if self._link is not None:
             self._link.abort("the client was closed")
+        self._watch(None)
         if task is not None:
             await asyncio.gather(task, return_exceptions=True)
+
+    # --- the takeover period -------------------------------------------------------------------
+
+    def defer_takeover(self) -> None:
+        """Let the period begin at the end of this process, instead of at :meth:`stop`."""
+        if self._watched is not None:
+            self._watched.outlive()
+
+    def _watch(self, link: Link | None) -> None:
+        old, self._watched = self._watched, link
+        if old is not None:
+            old.on_closed = None
+            old.abort("the session has moved")
+        if link is not None:
+            link.on_closed = self._watched_closed
+
+    def _watched_closed(self) -> None:
+        self._session.closed(self._clock_ms())
+        self._observer.on_state_change(self._state)  # Holds must learn of their earlier deadline.
+
+    def _drop(self, link: Link, why: str) -> None:
+        if link is self._watched and self._session.takeover_ms:
+            link.leave(why)
+        else:
+            link.abort(why)
+
+    def _warn_if_takeover_ignored(self) -> None:
+        if self._session.is_takeover_ignored and not self._has_warned_of_takeover:
+            self._has_warned_of_takeover = True
+            log.warning(
+                "the server %s ignores takeover_s, which needs coord 0.5.0; while this client uses "
+                "an older server, a crash releases its holds only after the session timeout",
+                self.host,
+            )
 
     # --- dialling ------------------------------------------------------------------------------
 
@@ -263,7 +302,7 @@ class Connector:
             own,
             has_session=bool(session.session_id),
             # Another client's last heartbeat can be one interval later than ours.
-            alive_until_ms=session.hold_until_ms + session.timeout_ms // 3,
+            alive_until_ms=session.timeout_at_ms + session.timeout_ms // 3,
             now_ms=self._clock_ms(),
         )
         found, self._conflict = survey.describe(), ""
@@ -341,6 +380,8 @@ class Connector:
         cause = "no heartbeat was acknowledged in time"
         if self._blocked_ms and now_ms - self._unblocked_at_ms < session.timeout_ms // 3:
             cause = f"the event loop was blocked for {self._blocked_ms / 1_000:.1f} s"
+        elif session.hold_until_ms < session.timeout_at_ms:
+            cause = "the connection closed and the client could not reconnect within takeover_s"
         elif self._outage is not None:
             outage_s = (now_ms - self._outage.since_ms) / 1_000
             cause = f"the cluster has been unreachable for {outage_s:.1f} s"
@@ -362,8 +403,8 @@ class Connector:
     def _begin_outage(self, now_ms: int, cause: str) -> None:
         """A server without a quorum stays connected, so count from the first missed heartbeat."""
         session, since_ms = self._session, now_ms
-        if session.hold_until_ms:
-            missed_ms = session.hold_until_ms - session.timeout_ms * 2 // 3
+        if session.timeout_at_ms:
+            missed_ms = session.timeout_at_ms - session.timeout_ms * 2 // 3
             since_ms = min(now_ms, max(missed_ms, self._unblocked_at_ms))
         warn_at_ms = max(since_ms + _ROUTINE_RECONNECT_MS, now_ms + _OTHER_HOST_MS)
         self._outage = _Outage(since_ms, warn_at_ms, session.session_id, cause)
@@ -398,7 +439,7 @@ class Connector:
         try:
             self._session.receive(data, now_ms)
         except ProtocolError as error:
-            link.abort(f"protocol error: {error}")
+            self._drop(link, f"protocol error: {error}")
             return
         if not self._is_proven and self._session.is_attached and not self._session.login_refusal:
             self._is_proven = True
@@ -432,6 +473,8 @@ class Connector:
             self._attaches = session.attaches
             log.info("session %d connected to %s", session.session_id, self.host)
             self._end_outage(self._clock_ms())
+            self._watch(self._link if session.takeover_ms else None)
+            self._warn_if_takeover_ignored()
             self._choice.attached()
             self._observer.on_attached()
         if session.epoch != self._epoch:
@@ -443,7 +486,7 @@ class Connector:
                 log.warning("the session has expired; opening a new session")
             self._observer.on_state_change(session.state)
         if session.drop_reason is not None and self._link is not None:
-            self._link.abort(session.drop_reason)
+            self._drop(self._link, session.drop_reason)
             return
         if session.has_output:
             self.flush_soon()

@@ -1,14 +1,20 @@
-"""Counts forks, so that a child process can reject clients created by its parent."""
+"""Separates a forked child from its parent's clients and their sockets."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import socket
 from typing import Final
+from weakref import WeakSet
 
 from coord.model.errors import MisuseError
 
 _counts: Final[dict[int, int]] = {}
 """By process id. Python's fork hooks would miss a fork from C, such as that of uWSGI."""
+_sockets: Final[WeakSet[socket.socket]] = WeakSet()
+_fork_numbers: Final = [0]
+"""Changes with every fork of this process."""
 
 
 def fork_count() -> int:
@@ -23,3 +29,36 @@ def check_not_forked(created_at: int) -> None:
             "this client was created before a fork and does not run in this process; "
             "create a new one, for example with coord_client.sync.per_process"
         )
+
+
+def private_socket(family: int, protocol: int = 0) -> socket.socket:
+    """Return a non-blocking stream socket that forked children do not keep open.
+
+    A server learns that a client has died only when the last copy of its socket is closed.
+    """
+    while True:
+        number = _fork_numbers[0]
+        _sockets.add(sock := socket.socket(family, socket.SOCK_STREAM, protocol))
+        if number == _fork_numbers[0]:
+            sock.setblocking(False)
+            return sock
+        sock.close()  # Another thread may have forked before the socket was listed.
+
+
+def _count_fork() -> None:
+    _fork_numbers[0] += 1
+
+
+def _detach_sockets() -> None:
+    """Replace the descriptors. If they were closed, their owners would later close other files."""
+    if descriptors := [sock.fileno() for sock in _sockets if sock.fileno() >= 0]:
+        with contextlib.suppress(OSError), open(os.devnull, "rb") as null:  # noqa: PTH123
+            for descriptor in descriptors:
+                os.dup2(null.fileno(), descriptor, inheritable=False)
+    _sockets.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_count_fork, after_in_parent=_count_fork, after_in_child=_detach_sockets
+    )

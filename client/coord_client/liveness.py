@@ -9,6 +9,11 @@ the leader. The client uses the remaining third to try another server.
 If a reply is outstanding and the server is silent for ``probe_ms``, the client sends a probe that
 the server can answer locally, and disconnects if that gets no reply. Repeated disconnects suggest
 overload, so each doubles the interval. A client without a session makes only this check.
+
+With a takeover period, a server ends the session that long after it sees the client's side of the
+connection close. The client cannot tell whether the server closed a connection, or a proxy that
+closed the server's side as well. So from any close, it relies on the session for a little less than
+the period. An attach lifts that limit, because it voids the expiry that the server may submit.
 """
 
 from __future__ import annotations
@@ -22,6 +27,9 @@ from coord_client.operations import NEVER_MS
 PROBE_MS: Final = 300
 """Shorter than an election, so that clients leave a frozen leader before it is replaced."""
 _PPM: Final = 1_000_000
+_TAKEOVER_PERCENT: Final = 85
+"""The part of the takeover period for which holds last. The rest allows for a client that notices
+the close later than its server."""
 
 
 class Due(Enum):
@@ -42,6 +50,8 @@ class Liveness:
         self._patience_ms = probe_ms
         self._timeout_ms = SESSION_TIMEOUT_MS
         self._confirmed_ms: int | None = None
+        self.takeover_at_ms = NEVER_MS
+        """From when a server may end the session because its connection has closed."""
         self._attached_ms = 0
         self._next_ping_ms = NEVER_MS
         self._pings: dict[int, int] = {}
@@ -63,6 +73,7 @@ class Liveness:
         self._drift_ppm = drift_ppm
         self._timeout_ms = timeout_ms
         self._confirmed_ms = sent_ms
+        self.takeover_at_ms = NEVER_MS
         self._attached_ms = now_ms
         # After a slow handshake, a heartbeat must still be confirmed before ``_leave_ms``.
         self._next_ping_ms = min(now_ms + timeout_ms // 3, sent_ms + timeout_ms * 2 // 5)
@@ -72,6 +83,11 @@ class Liveness:
         self._pings.clear()
         self._next_ping_ms = NEVER_MS
         self._probe_sent_ms = None
+
+    def closed(self, now_ms: int, takeover_ms: int) -> None:
+        """The connection has closed, and its server may be counting the takeover period."""
+        period_ms = takeover_ms - takeover_ms * self._drift_ppm // _PPM
+        self.takeover_at_ms = now_ms + period_ms * _TAKEOVER_PERCENT // 100
 
     def ended(self) -> None:
         """The session is over: nothing is held."""
@@ -111,8 +127,8 @@ class Liveness:
         return xid in self._pings
 
     @property
-    def hold_until_ms(self) -> int:
-        """Until then the service gives nothing of ours away; 0 without a session."""
+    def timeout_at_ms(self) -> int:
+        """The earliest time at which the session can time out; 0 without a session."""
         if self._confirmed_ms is None:
             return 0
         margin_ms = self._timeout_ms * self._drift_ppm // _PPM + 1  # 1: clocks tick once a ms

@@ -6,15 +6,17 @@ import math
 import os
 import ssl
 from collections.abc import Iterable, Sequence
-from typing import SupportsFloat
+from typing import Final, SupportsFloat
 
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, MisuseError
-from coord.model.limits import SESSION_TIMEOUT_MS
+from coord.model.limits import SESSION_TIMEOUT_MS, TAKEOVER_MS_MAX
 from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.connection import TcpDialer
 from coord_client.hosts import DEFAULT_HOSTS, parse_connect_string
 from coord_client.settings import SessionSettings
+
+_TAKEOVER_S_MIN: Final = 0.1
 
 
 def connect(
@@ -28,6 +30,7 @@ def connect(
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
     background: bool = False,
+    takeover_s: float | None = None,
 ) -> Client:
     """Create a client. Use it with ``async with``, or call ``start()`` and ``close()``.
 
@@ -41,6 +44,10 @@ def connect(
     ``session_timeout_s`` is how long the session outlives its last heartbeat. ``request_timeout_s``
     is the default timeout of each operation.
 
+    With ``takeover_s``, for example 0.8, the session ends that many seconds after this process has
+    died, so that its holds pass on quickly. In return, a client that loses its connection gives up
+    its holds unless it reconnects in a little less than that time.
+
     With ``session=False`` the client supports only admin calls and ``ReadLevel.STALE`` reads, which
     work without a quorum.
 
@@ -53,9 +60,10 @@ def connect(
     paths of new recipes.
     """
     _check(session_timeout_s if session else 0, request_timeout_s, client_name, tls)
+    timeout_ms = round(session_timeout_s * 1_000) if session else 0
     return Client(
         _default_hosts() if hosts is None else hosts,
-        SessionSettings(round(session_timeout_s * 1_000) if session else 0, client_name),
+        SessionSettings(timeout_ms, client_name, takeover_ms=_takeover_ms(takeover_s, timeout_ms)),
         request_timeout_s=request_timeout_s,
         dial=TcpDialer(tls),
         auth=auth,
@@ -72,6 +80,24 @@ def _default_hosts() -> str:
     except (MisuseError, BadArgumentsError) as error:
         raise MisuseError(f"COORD_HOSTS is invalid: {error}") from None
     return hosts
+
+
+def _takeover_ms(takeover_s: object, timeout_ms: int) -> int:
+    if takeover_s is None:
+        return 0
+    if not timeout_ms:
+        raise MisuseError("takeover_s needs a session")
+    most_s = min(timeout_ms, TAKEOVER_MS_MAX) / 1_000
+    if (
+        isinstance(takeover_s, bool)
+        or not isinstance(takeover_s, SupportsFloat)
+        or not _TAKEOVER_S_MIN <= float(takeover_s) <= most_s
+    ):
+        raise MisuseError(
+            f"takeover_s must be None or a number of seconds from {_TAKEOVER_S_MIN:g} to "
+            f"{most_s:g}, such as 0.8, not {takeover_s!r}"
+        )
+    return round(float(takeover_s) * 1_000)
 
 
 def _check(session_timeout_s: object, request_timeout_s: object, name: object, tls: object) -> None:

@@ -12,6 +12,10 @@ the asyncio driver in ``connection.py`` and the simulator run the same code. A d
 5. Call :meth:`Session.lost` when the connection closes, and return to step 1.
 6. Call :meth:`Session.tick` no later than :attr:`Session.wake_at_ms`.
 
+While ``takeover_ms`` is set, the server of the last attach would take a close for a crash. In step
+4 the driver then stops using that connection, but closes it only after the next attach. If it
+closes by itself before that, the driver calls :meth:`Session.closed`.
+
 Writes are applied exactly once (``docs/reference/protocol.md``). They carry consecutive sequence
 numbers, and all up to ``acked`` have been answered. After a reconnect the server reports the last
 number that it applied. Writes up to it are resent unchanged and return their stored results. Later
@@ -101,6 +105,8 @@ class Session:
         self.session_id = 0
         self.generation = 0
         self.timeout_ms = settings.timeout_ms
+        self.takeover_ms = 0
+        """The takeover period that is in force on the connection of the last attach, or 0."""
         self.last_revision = 0
         """Greatest revision any answer or event has shown."""
         self.info: dict[str, Any] = {}
@@ -180,9 +186,19 @@ class Session:
         """Until when the service cannot give away what this session holds; 0 if it might already.
 
         (send time of the last confirmed heartbeat) + timeout × (1 − drift bound). Compare it with
-        the same clock at every use.
+        the same clock at every use. A takeover period can move it back.
         """
-        return 0 if self.is_closing else self._liveness.hold_until_ms
+        return min(self.timeout_at_ms, self._liveness.takeover_at_ms)
+
+    @property
+    def timeout_at_ms(self) -> int:
+        """Like :attr:`hold_until_ms`, but by the session's timeout alone."""
+        return 0 if self.is_closing else self._liveness.timeout_at_ms
+
+    @property
+    def is_takeover_ignored(self) -> bool:
+        """Whether the server of the last attach is too old for the requested takeover period."""
+        return bool(self._settings.takeover_ms) and not self.info.get("takeover")
 
     def let_go(self) -> None:
         """The session is about to be ended: from now on the service may give everything away."""
@@ -340,6 +356,12 @@ class Session:
         )
         self._urgent.append(encode_request(self._connect_xid, connect))
 
+    def closed(self, now_ms: int) -> None:
+        """The connection of the last attach has closed."""
+        if self.takeover_ms:
+            self._liveness.closed(now_ms, self.takeover_ms)
+            self.takeover_ms = 0
+
     def lost(self, why: str) -> None:
         """The connection is gone. Nothing is concluded about writes until the next attach."""
         if self._phase is _Phase.DISCONNECTED:
@@ -496,6 +518,11 @@ class Session:
         self.timeout_ms, self.info = timeout_ms, info
         drift_ppm = max(self._settings.drift_ppm, info.get("drift_ppm", 0))
         self._liveness.attached(self._connect_sent_ms, now_ms, timeout_ms, drift_ppm)
+        self.takeover_ms = 0 if self.is_takeover_ignored else self._settings.takeover_ms
+        if self.takeover_ms:
+            # A heartbeat carries the period, ahead of any request for a lock. If the handshake did,
+            # giving up on a slow one would look like a crash.
+            self._ping(now_ms)
         self._renumber(last_seq)
         self._become_attached()
 
@@ -608,6 +635,8 @@ class Session:
         elif push.reason == "expired":
             self._expire()
         else:
+            if self.is_attached:
+                self.takeover_ms = 0  # The server knows that it has closed the connection itself.
             self._drop(f"disconnected by the server ({push.reason}): {push.message}")
 
     def _drop(self, reason: str) -> None:
@@ -628,14 +657,17 @@ class Session:
         due, why = self._liveness.due(now_ms, is_owed=self._is_owed())
         if due is Due.LEAVE:
             self._drop(why)
-        elif due is not Due.NOTHING:
+        elif due is Due.PING:
+            self._ping(now_ms)
+        elif due is Due.PROBE:
             self._xid = xid = self._xid + 1
-            if due is Due.PING:
-                self._liveness.pinged(xid, now_ms)
-                self._urgent.append(encode_request(xid, Ping()))
-            else:
-                self._liveness.probed(now_ms)
-                self._urgent.append(encode_request(xid, _PROBE))
+            self._liveness.probed(now_ms)
+            self._urgent.append(encode_request(xid, _PROBE))
+
+    def _ping(self, now_ms: int) -> None:
+        self._xid = xid = self._xid + 1
+        self._liveness.pinged(xid, now_ms)
+        self._urgent.append(encode_request(xid, Ping(self.takeover_ms)))
 
     def _sweep(self, now_ms: int) -> None:
         """Fail what is overdue; what remains gives the next deadline."""
@@ -699,7 +731,7 @@ class Session:
         self._window = {}
         self._queue = deque(kept)
         self._ask_fate(ended, writes)
-        self.session_id = self.generation = self._applied_seq = 0
+        self.session_id = self.generation = self.takeover_ms = self._applied_seq = 0
         self._refused_seq = self._writes_flying = 0
         self._secret, self._next_seq = b"", 1
         self._liveness.ended()

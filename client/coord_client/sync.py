@@ -168,6 +168,7 @@ def connect(
     auth: Iterable[tuple[str, str | bytes]] = (),
     default_acl: Iterable[Acl] | None = None,
     background: bool = False,
+    takeover_s: float | None = None,
 ) -> SyncClient:
     """Create a blocking client. Use it with ``with``, or call ``start()`` and ``close()``.
 
@@ -176,7 +177,8 @@ def connect(
 
     ``session_timeout_s`` is how long the session outlives its last heartbeat, and
     ``request_timeout_s`` is the default timeout of each operation. With ``background``, ``start()``
-    does not wait for the connection. The other arguments are those of :func:`coord_client.connect`.
+    does not wait for the connection. With ``takeover_s``, the holds of a crashed process pass on
+    after that many seconds. The arguments are those of :func:`coord_client.connect`.
     """
     return SyncClient(
         lambda: opening.connect(
@@ -189,6 +191,7 @@ def connect(
             auth=auth,
             default_acl=default_acl,
             background=background,
+            takeover_s=takeover_s,
         )
     )
 

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
+import socket
 import ssl
+import sys
 import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol, cast
 
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
-from coord.tls.stream import dial
+from coord.tls.stream import dial_with
+from coord_client.forks import private_socket
 from coord_client.hosts import Host, shuffled
 from coord_client.resolver import Resolver
 
@@ -68,6 +72,8 @@ class Link(asyncio.Protocol):
         self.address = ""
         """The server's IP address, if TcpDialer made the connection."""
         self.is_gone: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        self.on_closed: Callable[[], None] | None = None
+        """Called when the socket closes, even after :meth:`leave`."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Part of asyncio.Protocol."""
@@ -89,12 +95,19 @@ class Link(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Part of asyncio.Protocol."""
+        if self.on_closed is not None:
+            self.on_closed()
         if isinstance(exc, HandshakeError):
-            self._gone(str(exc))
+            self.leave(str(exc))
         elif exc:
-            self._gone(f"the connection was lost ({exc})")
+            self.leave(f"the connection was lost ({exc})")
         else:
-            self._gone("the server closed the connection")
+            self.leave("the server closed the connection")
+
+    def eof_received(self) -> None:
+        """Part of asyncio.Protocol. Unsent output would delay ``connection_lost``."""
+        if self._transport is not None:
+            self._transport.abort()
 
     def pause_writing(self) -> None:
         """Part of asyncio.Protocol."""
@@ -114,9 +127,16 @@ class Link(asyncio.Protocol):
         """Close without waiting for anything."""
         if self._transport is not None:
             self._transport.abort()
-        self._gone(why)
+        self.leave(why)
 
-    def _gone(self, why: str) -> None:
+    def outlive(self) -> None:
+        """Keep the socket open until the process ends, whatever happens to this object."""
+        if self._transport is not None and (sock := self._transport.get_extra_info("socket")):
+            with contextlib.suppress(OSError):
+                sock.dup().detach()
+
+    def leave(self, why: str) -> None:
+        """Report the connection as gone, without closing it."""
         if not self.is_gone.done():
             self.is_gone.set_result(why)
             self._connector.link_lost(self, why)
@@ -135,6 +155,25 @@ async def _wait_handshake_turn() -> None:
         await asyncio.sleep(0)
 
 
+async def _open(address: str, port: int, protocol: asyncio.Protocol) -> None:
+    """Connect ``protocol`` to an IP address or, if ``port`` is 0, to a Unix socket."""
+    loop = asyncio.get_running_loop()
+    if port:
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        sock = private_socket(family, socket.IPPROTO_TCP)  # asyncio then sets TCP_NODELAY.
+    elif sys.platform == "win32":
+        raise OSError("Unix sockets are not supported on this platform")
+    else:
+        sock = private_socket(socket.AF_UNIX)
+    try:
+        await loop.sock_connect(sock, (address, port) if port else address)
+    except BaseException:
+        sock.close()
+        raise
+    create = loop.create_connection if port else loop.create_unix_connection
+    await create(lambda: protocol, sock=sock)
+
+
 class TcpDialer:
     """Dials over TCP (or TLS), resolving the name every time.
 
@@ -150,7 +189,7 @@ class TcpDialer:
         """Connect ``link`` to ``host``. Raises OSError if no address accepts."""
         if host.is_socket:
             async with asyncio.timeout(DIAL_S):
-                await asyncio.get_running_loop().create_unix_connection(lambda: link, host.name)
+                await _open(host.name, 0, link)
             return
         addresses = await self._resolver.addresses(host, DIAL_S)
         known = [each for each in self._order.get(host, ()) if each in addresses]
@@ -182,12 +221,12 @@ class TcpDialer:
         link.address = address
         if self._tls is None:
             async with asyncio.timeout(DIAL_S):
-                await asyncio.get_running_loop().create_connection(lambda: link, address, host.port)
+                await _open(address, host.port, link)
             return
         await _wait_handshake_turn()
         try:
             async with asyncio.timeout(DIAL_S):
-                stream = await dial(address, host.port, self._tls, host.name)
+                stream = await dial_with(partial(_open, address, host.port), self._tls, host.name)
         except TimeoutError:
             raise TimeoutError(f"no TLS connection within {DIAL_S:g} s") from None
         if hasattr(stream.raw, "max_size"):

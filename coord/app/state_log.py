@@ -412,6 +412,8 @@ class _SessionLog:
             if ended["reason"]["kind"] == "expired":
                 count -= 1
                 fields = {key: ended[key] for key in ("client", "address", "timeout_ms")}
+                if takeover_ms := ended["reason"].get("takeover_ms"):
+                    fields.update(cause="the client's connection closed", takeover_ms=takeover_ms)
                 log.info("session expired", extra={"session": f"{session:#x}", **fields})
         if count > 0:
             log.warning("sessions expired", extra={"count": count})

@@ -208,6 +208,7 @@ def expire_session(session: int, generation: int, reason: dict[str, Any]) -> byt
     """Expire a session. Apply ignores the command if the generation has changed.
 
     ``reason`` is stored for diagnosis: last_heard_ms (an age), deadline_ms, leader and pauses.
+    If the client's connection has closed, it holds takeover_ms and server instead.
     """
     return _pack((EXPIRE_SESSION, session, generation, 0, 0, None, reason))
 

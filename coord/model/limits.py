@@ -54,6 +54,7 @@ SESSION_TIMEOUT_MS_MAX: Final = 60_000
 SESSION_TIMEOUT_MS_CEILING: Final = 2**31 - 1
 """The highest setting: the most that either protocol can express."""
 SESSION_TIMEOUT_MS: Final = 10_000
+TAKEOVER_MS_MAX: Final = 60_000
 SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
 """coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""

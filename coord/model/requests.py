@@ -256,6 +256,10 @@ class Sync(NamedTuple):
 class Ping(NamedTuple):
     """Heartbeat of a session; answered once the leader has acknowledged it."""
 
+    takeover_ms: int = 0
+    """If not 0, the session ends this long after the client closes the connection, unless it has
+    been attached again."""
+
 
 class Close(NamedTuple):
     """End the session: one entry deletes all its ephemerals."""

@@ -159,6 +159,7 @@ class Node:
             (BATCH_INTERVAL_MS, self.liveness.send_batch),
             (BATCH_INTERVAL_MS, self._probe_lag),
             (PROGRESS_CHECK_MS, self.forwarder.check_progress),
+            (PROGRESS_CHECK_MS, self.gateway.takeovers.upkeep),
             (PROGRESS_CHECK_MS, self.gateway.reads.pages.expire),
             (HOUSEKEEPING_MS, self.housekeeping.check),
             (HOUSEKEEPING_MS, self.disk_guard.check_space),
@@ -381,7 +382,8 @@ class Node:
 
     def _unapplied(self) -> list[bytes]:
         handshakes, accounts = self.gateway.attachments.unapplied(), self.account_admin.unapplied()
-        return [*handshakes, *accounts, *self.gateway.writer.unapplied()]
+        writes, expiries = self.gateway.writer.unapplied(), self.gateway.takeovers.unapplied()
+        return [*handshakes, *accounts, *writes, *expiries]
 
     def is_linked(self, peer: NodeId) -> bool:
         """Whether a link to the peer is up."""

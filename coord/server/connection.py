@@ -123,9 +123,18 @@ class ClientConnection(asyncio.Protocol):
     def _input_waits(self) -> None:
         """Input was received that is not a complete request yet."""
 
+    def eof_received(self) -> bool | None:
+        """The client has closed the connection. The transport closes this side too."""
+        if self._conn is not None:
+            self._gateway.closed_by_client(self._conn)
+        return None
+
     def connection_lost(self, exc: Exception | None) -> None:
         """EOF, reset or our own close."""
-        del exc
+        # A process that dies with unread input resets its connection. Other errors, such as a
+        # retransmission timeout, do not come from the client, which may know nothing of them.
+        if isinstance(exc, ConnectionResetError | BrokenPipeError):
+            self.eof_received()
         self._newcomers.discard(self)
         self._stop_timer()
         self._transport = None

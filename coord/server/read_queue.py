@@ -178,6 +178,8 @@ class QueuedTransport:
             size = os.readv(self.fd, (buffer,))
         except BlockingIOError:
             return 0
+        except ConnectionResetError:
+            size = 0  # An abort would hide from the protocol that the client has closed.
         except OSError:
             self.abort()
             return 0

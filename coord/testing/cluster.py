@@ -139,6 +139,14 @@ class Cluster:
         """Expire every open session. Raises MisuseError if there is no quorum."""
         self._run(self._controller.expire({each.session_id for each in self.sessions()}))
 
+    def crash(self, client: ClientRef) -> None:
+        """Treat a client (as for :meth:`expire`) as if its process had been killed.
+
+        Its session ends after its ``takeover_s``, or else after its timeout. The client reaches no
+        server until :meth:`heal`, but a new client of the same name does.
+        """
+        self._run(self._controller.crash({each.session_id for each in self._sessions_of(client)}))
+
     def partition(self, *targets: int | ClientRef) -> None:
         """Cut off servers (by id) or clients (as for :meth:`expire`) until :meth:`heal`.
 

@@ -68,6 +68,13 @@ class Controller:
             server.listener.drop_blocked()
         await self.elect()
 
+    async def crash(self, sessions: Collection[int]) -> None:
+        """Close these sessions' connections as their clients' kernels would, and block them."""
+        await _round_trip()  # A new client's takeover period may not have been read yet.
+        for server in self._servers.values():
+            server.listener.report_crash(sessions)
+        await self.partition((), sessions)
+
     async def heal(self) -> None:
         """Undo all faults."""
         self._blocked.clear()

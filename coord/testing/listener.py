@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import cast
 
 from coord.model.errors import ProtocolError
@@ -47,6 +47,13 @@ class Listener:
             for conn in list(self.gateway.connections):
                 if self.is_blocked(conn.session, conn.client):
                     self.gateway.close(conn)
+
+    def report_crash(self, sessions: Collection[int]) -> None:
+        """Act as if the clients of these sessions had closed their connections."""
+        if self.gateway is not None:
+            for session, conn in self.gateway.attached.items():
+                if session in sessions:
+                    self.gateway.closed_by_client(conn)
 
     def drop_all(self) -> None:
         """Disconnect all clients, and reject new ones until ``gateway`` is set again."""
@@ -94,6 +101,9 @@ class _Connection(asyncio.Protocol):
                     self._transport.abort()
                     return
         self._inner.data_received(data)
+
+    def eof_received(self) -> None:
+        self._inner.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener.transports.discard(self._transport)

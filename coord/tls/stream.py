@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
 from coord.tls.failures import HandshakeError, explain
@@ -109,8 +110,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self.raw.abort()
         elif not is_open:
             self._has_ended = True
-            if not self._is_paused:  # Otherwise the application still holds unhandled input.
-                self.close()
+            self._close_unless_paused()
 
     def _decrypt(self, data: bytes, parts: list[bytes]) -> bool:
         """Append plaintext to ``parts``; False if the stream has ended."""
@@ -131,6 +131,11 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self._error = error if self._has_read else explain(error, self._other)
             return False
         return True
+
+    def eof_received(self) -> None:
+        """The other end has closed. The application cannot keep the connection half open."""
+        if self._app is not None:
+            self._app.eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The TCP connection has ended."""
@@ -201,7 +206,8 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self.raw.resume_reading()
 
     def _close_unless_paused(self) -> None:
-        if not self._is_paused:
+        if not self._is_paused:  # Otherwise the application still holds unhandled input.
+            self.eof_received()
             self.close()
 
     def get_write_buffer_size(self) -> int:
@@ -245,9 +251,20 @@ async def dial(
 
     Raises OSError, which is a HandshakeError if TLS failed.
     """
+    connect = asyncio.get_running_loop().create_connection
+    return await dial_with(lambda it: connect(lambda: it, address, port), context, name, other)
+
+
+async def dial_with(
+    connect: Callable[[asyncio.Protocol], Awaitable[object]],
+    context: ssl.SSLContext,
+    name: str | None,
+    other: str = "server",
+) -> TlsStream:
+    """Like :func:`dial`, with a function that gives a protocol its TCP connection."""
     stream = _Dialled(other)
     stream.begin(context, server_side=False, name=name)
-    await asyncio.get_running_loop().create_connection(lambda: stream, address, port)
+    await connect(stream)
     try:
         stream.handshake_received(b"")
         error = await stream.outcome

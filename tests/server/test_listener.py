@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import struct
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -13,6 +14,7 @@ import pytest
 from coord.app.parts import NodeLoop
 from coord.node.gateway.base.connection import Connection
 from coord.node.scheduler import Scheduler
+from coord.server import read_queue
 from coord.server.listener import ClientListener
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
@@ -26,6 +28,7 @@ class Front:
 
     def __init__(self, connections_max: int = 10, per_address_max: int = 10) -> None:
         self.heard: list[str] = []
+        self.closes_by_clients = 0
         self.news = asyncio.Event()
         self.scheduler = Scheduler(NodeLoop(asyncio.get_running_loop()), lambda: 0)
         self.listener = ClientListener(
@@ -43,7 +46,11 @@ class Front:
 
     def open(self, link: Any, codec: Any, address: str) -> object:
         self.note("open")
+        self.link = link
         return Connection(link, codec, address)
+
+    def closed_by_client(self, connection: object) -> None:
+        self.closes_by_clients += 1
 
     def lost(self, connection: object) -> None:
         self.note("lost")
@@ -190,3 +197,20 @@ async def test_a_connection_accepted_just_before_the_stop_is_dropped(front: Fron
             await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 10)
 
     assert front.heard == []
+
+
+@pytest.mark.parametrize("is_crowded", [False, True])
+@pytest.mark.parametrize("ending", ["eof", "reset", "close", "abort"])
+async def test_the_gateway_learns_which_side_has_closed(front, monkeypatch, ending, is_crowded):
+    """Only the client's close may end its session early. A crowded server reads sockets itself."""
+    if is_crowded:
+        monkeypatch.setattr(read_queue, "DIRECT_MAX", 0)
+    with socket.create_connection(front.address) as client:
+        client.sendall(OPENING)
+        await front.hears("open")
+        if ending == "reset":
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        elif ending != "eof":
+            getattr(front.link, ending)()
+    await front.hears("lost")
+    assert bool(front.closes_by_clients) == (ending in {"eof", "reset"})

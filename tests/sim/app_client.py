@@ -87,6 +87,7 @@ class AppClient:
         think_ms: int = 0,
         timeout_ms: int = 4_000,
         patience_ms: int = 2_000,
+        takeover_ms: int = 0,
     ) -> None:
         self.process = Process(network.kernel, name)
         self.history = history
@@ -95,7 +96,11 @@ class AppClient:
         self.stream = network.kernel.streams.get(f"client/{name}")
         self._network = network
         self._settings = SessionSettings(
-            timeout_ms=timeout_ms, client_name=name, attach_ms=patience_ms, probe_ms=patience_ms
+            timeout_ms=timeout_ms,
+            client_name=name,
+            attach_ms=patience_ms,
+            probe_ms=patience_ms,
+            takeover_ms=takeover_ms,
         )
         self._hosts = ",".join(host_name(node + 1) for node in range(nodes))
         self._app = make_app(self)
@@ -114,6 +119,11 @@ class AppClient:
     def session(self) -> int:
         """The current session id, or 0 if there is none."""
         return self._client.session_id
+
+    @property
+    def is_relying_on_session(self) -> bool:
+        """Whether the client considers its holds valid, if it has any."""
+        return self._client.hold_remaining_s > 0
 
     @property
     def is_idle(self) -> bool:

@@ -411,6 +411,7 @@ class _Front:
 
     def on_end(self) -> None:
         if self._conn is not None:
+            self._node.gateway.closed_by_client(self._conn)
             self._node.gateway.lost(self._conn)
 
     def write(self, data: bytes) -> None:

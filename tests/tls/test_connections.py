@@ -107,6 +107,20 @@ async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki
     assert echoed == data
 
 
+@pytest.mark.parametrize("ending", ["close", "abort"])
+async def test_the_application_learns_that_the_client_has_closed(pki, monkeypatch, ending):
+    """A takeover period starts from it, and a client that crashes sends no close_notify."""
+    ended = []
+    monkeypatch.setattr(Echo, "eof_received", lambda _: ended.append(True))
+    async with serving(pki.server()) as served:
+        stream, caller = await dial(HOST, served.port, tls_context(pki.client()), HOST), Caller()
+        stream.attach(caller.link)
+        assert await caller.ask(b"x") == b"x"
+        assert not ended
+        getattr(stream, ending)()
+        await until(lambda: ended)
+
+
 async def test_an_http_port_is_named():
     """Its reply would otherwise be read as a frame of a gigabyte."""
     caller = Caller()

@@ -44,6 +44,9 @@ def _open_fields(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _ended_fields(found: dict[str, Any], reason: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    if "takeover_ms" in reason:
+        yield "cause", f"the client closed its connection to server {reason['server']}, or crashed"
+        yield "takeover", f"it did not reconnect within {output.elapsed(reason['takeover_ms'])}"
     if "last_heard_ms" in reason:
         yield "silent", f"for {output.elapsed(reason['last_heard_ms'])} before it ended"
     yield from _timeout(found)

@@ -150,6 +150,7 @@ class Dispatcher:
             if conn.is_zookeeper:
                 self._replies.answer_ping(conn, xid)
             else:
+                conn.set_takeover(request.takeover_ms)
                 self._liveness.ping(conn, xid)
         elif kind is rq.Connect and (conn.waiting or conn.is_logging_in):
             self._queue(conn, xid, request, seq, acked)

@@ -16,6 +16,7 @@ from coord.node.gateway.reads.short_reads import ShortReads
 from coord.node.gateway.results import Results
 from coord.node.gateway.sessions.attach import Attachments
 from coord.node.gateway.sessions.liveness import Liveness
+from coord.node.gateway.sessions.takeover import Takeovers
 from coord.node.gateway.watches.delivery import Delivery
 from coord.node.gateway.watches.streams import Streams
 from coord.node.gateway.watches.watch_requests import WatchRequests
@@ -80,6 +81,7 @@ class Gateway:
         self.writer = writer = Writer(context, window)
         self.liveness = liveness = Liveness(context, spaces)
         self.attachments = attachments = Attachments(context, liveness, writer, random_bytes)
+        self.takeovers = Takeovers(context)
         services: list[Service] = [
             logins,
             SaslLogins(context.replies, logins, random_bytes),
@@ -148,6 +150,10 @@ class Gateway:
     def close(self, conn: Connection) -> None:
         """Send what is queued, then close the connection."""
         self.replies.close(conn)
+
+    def closed_by_client(self, conn: Connection) -> None:
+        """Note that the client's side has closed or reset the connection. ``lost`` follows."""
+        self.takeovers.start(conn)
 
     def lost(self, conn: Connection) -> None:
         """Release the resources of a closed connection. Its writes in flight may still commit."""

@@ -34,6 +34,7 @@ from coord.model.limits import (
     PAGE_CHILDREN_MAX,
     REVISION_MAX,
     SECRET_BYTES,
+    TAKEOVER_MS_MAX,
     TTL_MS_MAX,
     TXN_BYTES_MAX,
     TXN_OPERATIONS_MAX,
@@ -341,8 +342,8 @@ def _sync(arguments: Arguments) -> requests.Sync:
 
 
 def _ping(arguments: Arguments) -> requests.Ping:
-    _fill(arguments, ())
-    return requests.Ping()
+    (takeover_ms,) = _fill(arguments, ("takeover_ms",), 0)
+    return requests.Ping(_int(takeover_ms, "takeover_ms", 0, TAKEOVER_MS_MAX))
 
 
 def _close(arguments: Arguments) -> requests.Close:

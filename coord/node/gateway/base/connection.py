@@ -128,6 +128,7 @@ class Connection:
         "prerequisites",
         "sasl",
         "session",
+        "takeover_ms",
         "timeout_ms",
         "traffic",
         "unweighed",
@@ -151,6 +152,8 @@ class Connection:
         self.session = NO_SESSION
         self.generation = 0
         self.timeout_ms = 0
+        self.takeover_ms = 0
+        """How long the session outlives a close by the client, or 0 if its timeout decides."""
         self.heard_ms = 0
         """When the last request arrived or reading from the socket resumed. Taken from
         ``Liveness.now_ms``, a cached monotonic time that can be one tick old."""
@@ -226,6 +229,9 @@ class Connection:
         self.session = session
         self.generation = generation
         self.next_seq = last_seq + 1
+
+    def set_takeover(self, takeover_ms: int) -> None:
+        self.takeover_ms = takeover_ms
 
     def enter_read_only(self, session: SessionId) -> None:
         """Complete the handshake of a read-only connection, which needs no log entry."""

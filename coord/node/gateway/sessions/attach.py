@@ -242,6 +242,7 @@ class Attachments:
             "leader": int(self._raft.leader),
             "drift_ppm": self._settings.drift_ppm,
             "grants_locks": self._store.machine.feature_level >= LOCK_WAITER_LEVEL,
+            "takeover": True,
         }
 
     def _now(self) -> int:

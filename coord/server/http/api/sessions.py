@@ -188,6 +188,7 @@ async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
             "kind": reason["kind"],
             "last_heard_ms": reason.get("last_heard_ms"),
             "leader": reason.get("leader"),
+            "takeover_ms": reason.get("takeover_ms"),
             "pauses": [
                 {"ago_ms": ago_ms, "lasted_ms": lasted_ms}
                 for ago_ms, lasted_ms in reason.get("pauses") or ()
@@ -262,6 +263,7 @@ _REASON: Final = obj({
     "kind": TEXT,
     "last_heard_ms": or_null(INTEGER),
     "leader": or_null(INTEGER),
+    "takeover_ms": or_null(INTEGER),
     "pauses": array(obj({"ago_ms": INTEGER, "lasted_ms": INTEGER})),
 })  # fmt: skip
 

@@ -227,14 +227,20 @@ function attaches(one) {
     }));
 }
 
-/** What the leader that ended it says of its silence. */
+/** What the server that ended the session says of its silence. */
 function silence({ ended_ms: ended, timeout_ms: timeout, reason }) {
   const steps = reason.pauses.map(({ ago_ms: ago, lasted_ms: lasted }) => ({
     at: ended - ago,
     what: "leader stalled",
     more: `: server ${reason.leader} paused for ${duration(lasted)}, which does not count toward the timeout`,
   }));
-  const { last_heard_ms: silent } = reason;
+  const { last_heard_ms: silent, takeover_ms: takeover } = reason;
+  if (takeover)
+    steps.push({
+      at: ended - takeover,
+      what: "connection closed",
+      more: ` by the client or its crash; it did not reconnect within its takeover period of ${duration(takeover)}`,
+    });
   if (silent !== null)
     steps.push({
       at: ended - silent,

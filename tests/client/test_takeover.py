@@ -1,0 +1,77 @@
+"""``takeover_s`` with real processes and sockets. ``tests/sim/test_takeover.py`` has the timing."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from coord.cli.data.post_mortem import explain_session
+from coord.testing import Cluster
+from coord_client import Lock, connect, sync
+from coord_client.errors import MisuseError, OperationTimeoutError
+from tests.client.helpers import client_of
+from tests.client.virtual import fast_in_virtual_time
+
+PROGRAM = Path(__file__).parent / "programs" / "takeover.py"
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+@pytest.mark.parametrize("style", ["blocking", "asyncio", "uvloop", "abandoned"])
+def test_the_session_ends_with_the_process(style):
+    """Not earlier, and not as late as a forked child that has inherited its descriptors."""
+    with Cluster(1) as cluster, sync.connect(cluster.hosts) as client:
+        command = [sys.executable, PROGRAM, cluster.hosts, "/leader", style]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            try:
+                session, election = int(process.stdout.readline()), client.election("/leader", "b")
+                with pytest.raises(OperationTimeoutError):
+                    election.acquire(timeout_s=0.5)
+            finally:
+                process.kill()
+            assert election.acquire(timeout_s=30).is_held
+        report = "\n".join(explain_session(session, client.why_session(session)))
+    assert "closed its connection to server 1, or crashed" in report
+
+
+def test_a_simulated_crash_without_the_option_waits_for_the_timeout():
+    """The fixture must not promise more than the program has asked for."""
+    with (
+        Cluster(1) as cluster,
+        sync.connect(cluster.hosts, session_timeout_s=60) as plain,
+        sync.connect(cluster.hosts, session_timeout_s=60, takeover_s=0.1) as fast,
+        sync.connect(cluster.hosts) as observer,
+    ):
+        kept, lost = plain.lock("/plain").acquire(), fast.lock("/fast").acquire()
+        cluster.crash(plain)
+        cluster.crash(fast)
+        assert observer.lock("/fast").acquire(timeout_s=30).token > lost.token
+        assert lost.wait_lost(timeout_s=30)
+        assert observer.lock("/plain").holder().token == kept.token
+        cluster.heal()
+
+
+@fast_in_virtual_time
+async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog):
+    """The fake server does not offer the period."""
+    async with client_of(cluster, takeover_ms=200) as client, Lock(client, "/lock") as hold:
+        for host in cluster.connect_string.split(","):
+            cluster.kill(host)
+        await asyncio.sleep(1)
+        assert hold.is_held
+        cluster.down.clear()
+        await client.wait_connected()
+    (warning,) = caplog.messages
+    assert "ignores takeover_s" in warning
+
+
+@pytest.mark.parametrize("value", [True, False, 0, -1, 800, "1s", math.nan, math.inf])
+def test_a_bad_period_is_refused(value):
+    """800 is meant as milliseconds."""
+    with pytest.raises(MisuseError, match=r"takeover_s must be .* to 10, such as 0\.8"):
+        connect("127.0.0.1:1", takeover_s=value)
