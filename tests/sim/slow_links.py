@@ -223,6 +223,16 @@ def forwarded_write(at: Site) -> None:
     at.require_sent(before, MB)
 
 
+def leaders_write(at: Site) -> None:
+    """While the majority depends on the far server, a large write through the leader is slow to
+    commit. The leader does not propose it again, because later writes would wait for each copy."""
+    at.pass_s(1)
+    at.near.process.crash()
+    before = at.carried
+    at.serve(at.leader, at.sets(1, MB) + at.sets(1, 1), 7)
+    at.require_sent(before, MB)
+
+
 def handover(at: Site) -> None:
     """Leadership moves to the far server at the first attempt, although clients are writing."""
     for _ in range(3):
@@ -281,6 +291,7 @@ SCENARIOS: Final = (
     short_queue,
     reads,
     forwarded_write,
+    leaders_write,
     handover,
     crawling_leader,
     joining,

@@ -126,8 +126,10 @@ class Forwarder:
             self._commit_at_stall = self._driver.raft.commit
         if self._driver.raft.applied_index < self._commit_at_stall:
             return  # The commands may be committed already, and waiting behind a slow entry.
-        # The leader's own commands need not cross a link to be proposed.
-        per_check = DRAINED_BYTES if self._driver.is_leader else LOST_BYTES
+        # Once a leader has applied its whole log, its own commands cannot be waiting for a link.
+        raft = self._driver.raft
+        is_idle_leader = self._driver.is_leader and raft.applied_index == raft.last_index
+        per_check = DRAINED_BYTES if is_idle_leader else LOST_BYTES
         if self._stalls and self._stalls > sum(map(len, self._unapplied())) // per_check:
             self._stalls = 0
             self.resend()
