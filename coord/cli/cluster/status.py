@@ -138,23 +138,36 @@ async def _wait_healthy(
     One healthy status is not enough during a rolling restart. While a server is down, the slowest
     of the others sets the pace of writes, and it may start to fall behind when that server returns.
     """
-    began_s, healthy_s, headline = time.monotonic(), None, ""
+    began_s, healthy_s, noted = time.monotonic(), None, ""
     while True:
         answers, now_s = await gather(target, requests.STATUS), time.monotonic()
         views = [NodeView.of(answer) for answer in answers]
-        found = diagnosis.diagnose(views, believe_links=True)
-        if found.healthy:
+        if not (obstacle := _obstacle(views)):
             healthy_s = now_s if healthy_s is None else healthy_s
             if now_s - healthy_s >= max((it.lag or Lag()).limit_ms for it in views) / 1_000:
                 return answers, True
-        elif now_s - began_s >= wait_s:
-            return answers, False
         else:
-            healthy_s = None
-            if found.headline != headline:
-                progress.note(f"waiting: {found.headline}")
-        headline = found.headline
+            if obstacle != noted:
+                progress.note(f"waiting: {obstacle}")
+            if now_s - began_s >= wait_s:
+                return answers, False
+            healthy_s, noted = None, obstacle
         await asyncio.sleep(_WAIT_PAUSE_S)
+
+
+def _obstacle(views: Sequence[NodeView]) -> str:
+    """Why the wait must begin again, or "".
+
+    One silence of a voter is no sign of ill health, because a long command causes one too. But if
+    silences recur, a leader that depends on that voter keeps stepping down.
+    """
+    found = diagnosis.diagnose(views, believe_links=True)
+    if not found.healthy:
+        return found.headline
+    silent = sorted({it.id for view in views for it in view.members if it.voter and it.is_silent})
+    if silent:
+        return f"the leader did not hear from {servers_listed(silent)} for an election timeout"
+    return ""
 
 
 def _as_json(answers: Sequence[ask.Answer], found: Diagnosis) -> dict[str, Any]:

@@ -141,6 +141,21 @@ def test_waiting_is_not_ended_by_one_healthy_status(monkeypatch, behind, code):
     assert ("do not stop a server" in done.stderr) is bool(code)
 
 
+@pytest.mark.parametrize(("silent", "code"), [({1}, 0), (range(1, 10**9, 2), 69)])
+def test_waiting_allows_no_stop_while_a_voter_often_falls_silent(monkeypatch, silent, code):
+    """It catches up between the silences, but a leader that depended on it would step down."""
+
+    def fields_at(node, round_):
+        members = [{"id": n, "role": "voter", "client": f"h{n}:1"} for n in (1, 2, 3)]
+        members[2]["is_silent"] = node == 1 and round_ in silent
+        return {"lag": {"is_caught_up": True, "limit_ms": 1}, "members": members}
+
+    done, _ = _status_of_cluster(monkeypatch, fields_at, "--wait", "1" if code else "1m")
+
+    assert done.exit_code == code
+    assert done.stderr.count("the leader did not hear from server 3") == 1
+
+
 @pytest.mark.parametrize("voters", [1, 2])
 def test_waiting_allows_no_stop_in_a_cluster_that_needs_every_voter(monkeypatch, voters):
     """A restored cluster is healthy before its other servers have been promoted."""
