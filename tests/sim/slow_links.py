@@ -20,8 +20,10 @@ from tests.sim.cluster import Cluster
 from tests.sim.engine.kernel import US_PER_MS, US_PER_S
 from tests.sim.member import Member
 from tests.sim.plan import Knobs, Plan
+from tests.sim.rolling import Writes
 from tests.sim.strike import both_ways
 from tests.sim.tuned import in_force
+from tests.sim.zk_client import ZkClient
 
 BYTES_PER_S: Final = 250_000
 DELAY_US: Final = 100 * US_PER_MS
@@ -177,6 +179,25 @@ def as_the_majority(at: Site) -> None:
     at.serve(at.leader, at.sets(1, MB), 7)
 
 
+def first_commit(at: Site) -> None:
+    """A new leader's first commit waits for the transfer. ZooKeeper clients are refused
+    meanwhile, so that time does not count towards the timeouts of sessions."""
+    cluster, program = at.cluster, Writes()
+    at.leave_behind(2 * MB)
+    timing = {"think_ms": 200, "timeout_ms": 4_000, "patience_ms": 1_000}
+    ZkClient(cluster.network, "live", 3, program, cluster.history, **timing).start()
+    at.wait(lambda: program.began_us > 0, 5, "served-on-a-slow-link")
+    sessions = at.near.store.machine.sessions
+    session = max(sessions.rows)
+    at.leader.process.crash()
+    # An attach that was accepted before the refusals began would renew the session.
+    at.kernel.run_until(at.kernel.now_us + 3 * US_PER_S)
+    at.far.start()
+    at.kernel.run_until(at.kernel.now_us + 20 * US_PER_S)
+    assert at.near.node.driver.accepts_proposals
+    require(sessions.get(session) is not None, "live-sessions-stay", cluster.describe())
+
+
 def under_writes(at: Site) -> None:
     """Writes take half of the link, and the leader compacts its log all the time. One snapshot is
     enough, and the leader's clients do not wait for the slow follower."""
@@ -287,6 +308,7 @@ SCENARIOS: Final = (
     by_log,
     from_a_new_leader,
     as_the_majority,
+    first_commit,
     under_writes,
     short_queue,
     reads,

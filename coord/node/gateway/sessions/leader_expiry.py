@@ -64,6 +64,9 @@ class LeaderExpiry:
         self._ending: set[int] = set()
         """The sessions whose expiry entries ``_search`` found in the unapplied part of the log.
         Their heartbeats are refused."""
+        self._is_provisional = False
+        """Whether the timeouts began before this leader had applied an entry of its own term.
+        Invariant: no expiry is proposed meanwhile, because their restart would forget it."""
         self._spaces = spaces
         self._unconfirmed: list[_Unconfirmed] = []
         """The heartbeat batches that wait for a read round before they are acknowledged. Invariant:
@@ -153,6 +156,9 @@ class LeaderExpiry:
         A new leader does not wait until it has applied its backlog, because clients would get no
         heartbeat replies meanwhile. It first searches the backlog for expiry entries, because it
         must not acknowledge the heartbeats of a session that an earlier leader has expired.
+
+        The timeouts begin again once it has applied an entry of its own term. That entry may take
+        long to commit, and until then the servers refuse ZooKeeper clients.
         """
         if self._driver.accepts_proposals:
             self._scan = None
@@ -183,7 +189,8 @@ class LeaderExpiry:
 
     def _start(self) -> None:
         """Activate the policy, which gives every session its full timeout again."""
-        if not self._policy.is_active:
+        if not self._policy.is_active or self._is_provisional:
+            self._is_provisional = not self._driver.accepts_proposals
             sessions = self._store.machine.sessions.rows
             self._policy.activate(sessions, self._lookup, self._clock.monotonic_ms())
             self.has_more = self.has_more or self._policy.is_loading
@@ -209,7 +216,7 @@ class LeaderExpiry:
         if self.has_more and self._policy.is_ending(self._last_proposed):
             return
         self.has_more = False
-        if not self._driver.accepts_proposals:
+        if self._is_provisional or not self._driver.accepts_proposals:
             return
         ends = self._policy.check(self._clock.monotonic_ms())
         self.has_more = len(ends) == EXPIRIES_AT_ONCE or self._policy.is_loading
