@@ -13,9 +13,11 @@ if TYPE_CHECKING:
     from jepsen_lite.settings import Settings
 
 
-async def open_store(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> Store:
+async def open_store(
+    settings: Settings, cluster: Cluster, writer: Writer, number: int, takeover_s: float = 0.0
+) -> Store:
     """A client for worker ``number``, connected. Raises StoreError."""
-    store = make(settings, cluster, writer, number)
+    store = make(settings, cluster, writer, number, takeover_s)
     try:
         await store.open()
     except BaseException:
@@ -24,7 +26,9 @@ async def open_store(settings: Settings, cluster: Cluster, writer: Writer, numbe
     return store
 
 
-def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> Store:
+def make(
+    settings: Settings, cluster: Cluster, writer: Writer, number: int, takeover_s: float = 0.0
+) -> Store:
     """The same, not connected yet. kazoo and aiohttp are imported only where they are used."""
     kind = settings.client or cluster.clients[0]
     if kind == "native":
@@ -35,6 +39,7 @@ def make(settings: Settings, cluster: Cluster, writer: Writer, number: int) -> S
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,
             tls=cluster.tls,
+            takeover_s=takeover_s,
         )
     if kind == "kazoo":
         from jepsen_lite.clients.wire import KazooStore  # noqa: PLC0415 - optional

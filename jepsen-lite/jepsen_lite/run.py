@@ -128,7 +128,7 @@ class Run:
                 traffic = Traffic(
                     workload,
                     self.recorder,
-                    open_store,
+                    partial(open_store, takeover_s=kind.takeover_s),
                     rate=self.settings.rate,
                     seed=self.settings.seed,
                 )

@@ -15,6 +15,7 @@ from unittest import mock
 
 from coord_client import Job, Partitioner, ReadWriteLock, Semaphore
 from coord_client.caches import TreeCache
+from coord_client.session import Session
 from jepsen_lite import cli
 
 
@@ -87,6 +88,10 @@ def _deletes_not_reported(on_change):
     return faulty
 
 
+def _close_ignored(_closed):
+    return lambda _self, _now_ms: None
+
+
 BUGS = {
     "extra-permit": Bug(
         "a semaphore admits no more holders than it has permits",
@@ -107,6 +112,10 @@ BUGS = {
     "cache-hides-deletes": Bug(
         "a cache's updates contain every change",
         "tree-cache", "contents", TreeCache, "on_change", _deletes_not_reported,
+    ),
+    "hold-outlasts-takeover": Bug(
+        "a disconnected client gives up its holds within its takeover period",
+        "election-takeover", "belief", Session, "closed", _close_ignored,
     ),
 }  # fmt: skip
 

@@ -6,6 +6,7 @@ import contextlib
 import ssl
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+from weakref import WeakSet
 
 from coord.model import errors
 from coord.model.znode import CreateMode
@@ -59,19 +60,20 @@ class _Dial:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._dial = TcpDialer(tls)
-        self._link: Link | None = None
+        self._links: WeakSet[Link] = WeakSet()
+        """With a takeover period, the client keeps its old connection open while it moves."""
         self._is_over = False
 
     async def __call__(self, host: Host, link: Link) -> None:
         if self._is_over:
             raise ConnectionRefusedError("the workload disconnected this client")
-        self._link = link
+        self._links.add(link)
         await self._dial(host, link)
 
     def hang_up(self) -> None:
         self._is_over = True
-        if self._link is not None:
-            self._link.abort("vanished")
+        for link in list(self._links):
+            link.abort("vanished")
 
 
 class NativeStore(Store):
@@ -89,6 +91,7 @@ class NativeStore(Store):
         request_timeout_s: float,
         node: str | None = None,
         tls: ssl.SSLContext | None = None,
+        takeover_s: float = 0.0,
     ) -> None:
         self._node = node
         self.session_timeout_s = session_timeout_s
@@ -96,7 +99,9 @@ class NativeStore(Store):
         self._writer = writer
         self.client = Client(
             hosts,
-            SessionSettings(round(session_timeout_s * 1_000), name),
+            SessionSettings(
+                round(session_timeout_s * 1_000), name, takeover_ms=round(takeover_s * 1_000)
+            ),
             request_timeout_s=request_timeout_s,
             machine=self._make_session,
             dial=self._dial,
@@ -131,7 +136,7 @@ class NativeStore(Store):
             raise store.InDoubtError("no reply to the close request")
 
     def vanish(self) -> None:
-        """Be gone as if the machine had lost power: the service hears nothing any more."""
+        """Close the connections without ending the session, as a crash does, and stay away."""
         self._dial.hang_up()
 
     async def owner(self, path: str) -> tuple[int, int]:

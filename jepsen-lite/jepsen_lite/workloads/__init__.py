@@ -12,6 +12,7 @@ from jepsen_lite.workloads.partitioner import Partitions
 from jepsen_lite.workloads.registers import CasRegister, Register, VersionedRegister
 from jepsen_lite.workloads.sessions import Sessions
 from jepsen_lite.workloads.shared_locks import ReadWriteLocks, Semaphores
+from jepsen_lite.workloads.takeover import Takeover
 from jepsen_lite.workloads.transactions import Append, Bank
 from jepsen_lite.workloads.tree_cache import TreeCaches
 from jepsen_lite.workloads.watching import Watch
@@ -40,6 +41,7 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     TreeCaches,
     Sessions,
     Membership,
+    Takeover,
 )
 WORKLOADS: Final[dict[str, type[Workload]]] = {each.name: each for each in _ALL}
 

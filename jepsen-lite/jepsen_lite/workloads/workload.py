@@ -64,6 +64,8 @@ class Workload(ABC):
     """Fewer successful operations prove nothing."""
     summary: ClassVar[str]
     workers: ClassVar[int] = 10
+    takeover_s: ClassVar[float] = 0.0
+    """The takeover period of the workers' native clients, or 0 for none."""
     needs: ClassVar[frozenset[Ability]] = frozenset()
     """What it does to the cluster besides using it."""
     cluster: Cluster
