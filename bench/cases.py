@@ -72,6 +72,7 @@ PROBES: Final = (
     Case("memory", "200,000 znodes of 100 bytes", systems=PUBLISHED_SYSTEMS),
 )
 LOCK: Final = Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE)
+TAKEOVER: Final = Case("takeover", "kill -9 of a lock's holder", systems=("zookeeper", "coord"))
 CALLS: Final = Case("calls", "Python calls per lone write", systems=("coord",))
 FAILOVERS: Final = (
     Case("failover-kill", "kill -9 of the leader", systems=PUBLISHED_SYSTEMS),
@@ -87,11 +88,11 @@ ON_LARGE_TREE: Final = (
     *FAILOVERS,
 )
 """In the order in which they run on one cluster. A failover leaves a cold JVM, so it comes last."""
-CASES: Final = (*LOADS, LOCK, *PROBES, *ON_LARGE_TREE, CALLS)
+CASES: Final = (*LOADS, LOCK, TAKEOVER, *PROBES, *ON_LARGE_TREE, CALLS)
 NAMES: Final = tuple(case.name for case in CASES)
 GROUPS: Final = {
     "published": (
-        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, CALLS.name),
+        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, TAKEOVER.name, CALLS.name),
         *(case.name for case in ON_LARGE_TREE if case.name != "failover-stop"),
     ),
     "loads": tuple(case.name for case in LOADS),
@@ -156,6 +157,8 @@ METRICS: Final = (
     Metric(
         "failover-stop", "write_gap_max_ms", "write gap, leader paused", "ms", 1000, False, True
     ),
+    Metric(TAKEOVER.name, "default_s", "takeover, 10 s session", "s", 0, False),
+    Metric(TAKEOVER.name, "tuned_s", "takeover, tuned", "s", 0, False),
     _delay("long-session", "50,000 ephemerals end"),
     _delay("long-multi", "multi of 20,000 sets"),
     _rate(LOCK.name, LOCK.label, 1.5),

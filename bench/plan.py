@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from bench import calls, client, costs, long_commands, probes
-from bench.cases import CALLS, CASES, FAILOVERS, LOADS, LOCK, ON_LARGE_TREE, WIRES, Case
+from bench import calls, client, costs, long_commands, probes, takeover
+from bench.cases import CALLS, CASES, FAILOVERS, LOADS, LOCK, ON_LARGE_TREE, TAKEOVER, WIRES, Case
 from bench.coord_servers import IDLE_FLUSH_S, CompiledCoord, Coord
 from bench.peers import Etcd, ZooKeeper
 from bench.servers import Servers, cpu_s
@@ -149,7 +149,7 @@ def _tree_block(scale: Scale, number: int, system: str, cases: list[Case]) -> Bl
 
 def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
     loads = [case for case in cases if case in (*LOADS, LOCK)]
-    others = [case for case in cases if case.name in ("sessions", "fanout")]
+    others = [case for case in cases if case.name in ("sessions", "fanout", TAKEOVER.name)]
     block = [
         _warmup(scale, system, scale.jvm_warmup if system == "zookeeper" else WARMUP_S)
         for system in systems
@@ -254,6 +254,7 @@ def _probe_trial(scale: Scale, number: int, case: Case, system: str) -> Trial:
         "fanout": (8, lambda it: probes.fan_out(it, wire, scale.sessions, scale.fan_out_rounds)),
         "memory": (22, lambda it: probes.memory(it, wire, scale.nodes)),
         LOCK.name: (LOCK_S + PAUSE_S, _lock),
+        TAKEOVER.name: (takeover.SESSION_S + 3, takeover.measure),
         "restart": (
             keys / FILL_KEYS_PER_S + scale.restart_seconds + 4,
             lambda it: probes.restart(it, wire, keys, scale.restart_seconds),

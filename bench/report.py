@@ -9,7 +9,7 @@ from typing import Final
 
 from bench import charts
 from bench import results as found
-from bench.cases import BUILDS, LABELS, LOADS, LOCK, ON_LARGE_TREE, SYSTEMS, Metric
+from bench.cases import BUILDS, LABELS, LOADS, LOCK, ON_LARGE_TREE, SYSTEMS, TAKEOVER, Metric
 from bench.costs import LIGHT_SETS_PER_S
 from bench.plan import LOCK_S
 from bench.results import Record, Results, Row, Summary
@@ -164,6 +164,12 @@ def _settings(results: Results) -> list[str]:
     if cases & loads:
         lines.append(
             "Short loads: {warmup:g} s unmeasured, then {seconds:g} s measured, on {keys:,} znodes."
+        )
+    if TAKEOVER.name in cases:
+        lines.append(
+            "Takeover: from `kill -9` of a lock's holder until a waiter has the lock. Tuned is "
+            "`takeover_s=0.8` on coord, and on ZooKeeper a 4 s session, its minimum at "
+            "`tickTime=2000`."
         )
     counts = (
         (cases & loads, "Rounds of the short loads: {rounds}."),

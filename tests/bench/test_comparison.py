@@ -16,7 +16,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import calls, campaign, charts, coord_servers, growth, report, results, run
+from bench import calls, campaign, charts, coord_servers, growth, report, results, run, takeover
 from bench.cases import GROUPS, METRICS, NAMES, PUBLISHED_SYSTEMS, Metric
 from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
@@ -328,7 +328,7 @@ def test_failovers_are_spread_over_the_rounds() -> None:
     assert [len(block[1:]) for block in blocks] == [11, 10, 10]
 
 
-@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 29), (QUICK, 8)])
+@pytest.mark.parametrize(("scale", "limit_min"), [(Scale(), 30), (QUICK, 8)])
 def test_a_comparison_of_both_builds_fits_its_time(scale: Scale, limit_min: float) -> None:
     """By the estimates of its parts, with a margin of a tenth."""
     blocks = plan(scale, list(PUBLISHED_SYSTEMS), list(GROUPS["published"]))
@@ -373,6 +373,21 @@ def test_the_calls_of_real_servers_reach_the_table(monkeypatch):
     head, row = report.table(outcome(*records))
     assert (head[2:], row[0]) == (["coord default"], "Python calls per lone write")
     assert 0 < records[0]["figures"]["by_package"]["coord.raft"] < int(row[2].replace(",", ""))
+
+
+@pytest.mark.long
+@pytest.mark.integration
+def test_the_takeover_from_a_killed_holder_reaches_the_table(tmp_path, monkeypatch):
+    """A holder that released its lock would be replaced before the takeover period had passed."""
+    monkeypatch.setitem(takeover.SETTINGS, "coord", {"tuned_s": (3.0, 0.8)})
+    ((_warmup, trial),) = plan(Scale(probe_rounds=1), ["coord"], ["takeover"])
+
+    with Coord(tmp_path, free_port((0, 10)), 1) as servers:
+        found = outcome(record("coord", 1, case=trial.case) | {"figures": trial.run(servers)})
+
+    _, (label, _, seconds) = report.table(found)
+    assert label == "takeover, tuned"
+    assert float(seconds) >= 0.8
 
 
 def test_results_of_another_format_are_refused(tmp_path: Path) -> None:
