@@ -37,7 +37,7 @@ def commit() -> str:
 
 def versions() -> dict[str, str]:
     """Versions of all that takes part."""
-    packaged = _said("dpkg-query", "-W", "-f", "${Version}", "zookeeper")
+    packaged = _said("dpkg-query", "-W", "-f", "${Version}", "libzookeeper-java")
     etcd = _said("etcd", "--version").splitlines()
     return {
         "python": platform.python_version(),
