@@ -240,6 +240,22 @@ def test_a_server_that_is_ready_only_briefly_does_not_release_a_pod(tmp_path):
     assert found == REPAIRED_S + 3
 
 
+@pytest.mark.parametrize("leader", ["own", 0])
+def test_a_voter_that_often_falls_silent_does_not_release_a_pod(leader, tmp_path):
+    """It stays ready, but writes stopped once the majority depended on it."""
+    times = []
+
+    def state_at(now_s):
+        times.append(now_s)
+        return UP, [UP, UP]
+
+    def more(pod):
+        silent = [1] if pod == leader and 0.5 <= times[-1] % 2 < 0.9 else []
+        return {"node": pod, "reaches": [0, 1, 2, 3], "silent": silent, "lag_limit_ms": 3_000}
+
+    assert stop_time(3, state_at, tmp_path / "log", more=more) >= REPAIRED_S
+
+
 def test_an_election_does_not_release_a_waiting_pod(tmp_path):
     """No server is ready during one, so for 30 s DNS may omit a pod as if it were deleted."""
 

@@ -250,5 +250,5 @@ def _by_hook(nodes: list[Node]) -> set[int]:
         own["node"]
         for own in bodies
         if own["votes"] and own["ready"]
-        if HOOK["ready_voters"]([it for it in bodies if it is not own]) > own["voters"] // 2
+        if HOOK["ready_voters"](own, [it for it in bodies if it is not own]) > own["voters"] // 2
     }

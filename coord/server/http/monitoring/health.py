@@ -49,6 +49,7 @@ def report(node: NodeAccess) -> dict[str, Any]:
         "node": int(node.id),
         "votes": node.id in voters,
         "reaches": [int(it) for it in node.reached() if it in voters],
+        "silent": [int(it.id) for it in node.followers() if not it.recently_active],
         "lag_limit_ms": node.condition().lag.limit_ms,
     }
 

@@ -36,13 +36,16 @@ def checks(body: dict[str, Any]) -> dict[str, bool]:
     return {it["check"]: it["ok"] for it in body.get("checks", [])}
 
 
-def ready_voters(bodies: list[dict[str, Any]]) -> int:
-    """The size of the largest group of ready voters that are all connected to each other.
+def ready_voters(here: dict[str, Any], others: list[dict[str, Any]]) -> int:
+    """The size of the largest group of other ready voters that are all connected to each other.
 
-    Voters that reach only the leader could not elect the next one. Up to 0.4.0, a server reports
-    only its checks.
+    Voters that reach only the leader could not elect the next one. A voter that falls silent may
+    catch up in between, but a leader that depended on it would keep stepping down. Up to 0.4.0, a
+    server reports only its checks.
     """
-    ready = [it for it in bodies if it.get("ready") and it.get("votes", True)]
+    silent = {node for it in (here, *others) for node in it.get("silent", ())}
+    heard = [it for it in others if it.get("node") not in silent]
+    ready = [it for it in heard if it.get("ready") and it.get("votes", True)]
     for size in range(len(ready), 0, -1):
         for group in combinations(ready, size):
             nodes = {it["node"] for it in group if "node" in it}
@@ -70,13 +73,13 @@ def wait(replicas: int, own: list[str], log: Path) -> None:
         here = readiness(own[0])
         replicas = here.get("voters") or replicas
         others = [readiness(it) for it in (addresses("coord-peers") or set()) - set(own)]
-        ready = ready_voters(others)
+        ready = ready_voters(here, others)
         if ready > replicas // 2:
             # A server stays ready for a moment after it has begun to fall behind.
             safe_s = time.monotonic() if safe_s is None else safe_s
             if time.monotonic() - safe_s >= max(it.get("lag_limit_ms", 0) for it in others) / 1_000:
                 return
-            time.sleep(1)
+            time.sleep(0.25)  # Less than an election timeout, for which a silence is reported.
             continue
         safe_s = None
         # coord-ready omits deleted pods. If it is empty, the whole cluster is being stopped.
