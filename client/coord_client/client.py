@@ -99,6 +99,7 @@ class Client:
         machine: Callable[..., Session] = Session,
         default_acl: Iterable[Acl] | None = None,
         background: bool = False,
+        takeover_ms: int = 0,
     ) -> None:
         """Tests inject ``dial``, ``clock_ms``, ``spread`` (jitter) and ``machine``."""
         self._hosts = join_hosts(hosts)
@@ -113,6 +114,7 @@ class Client:
             settings or SessionSettings(), spread, self._pushed
         )
         self._connects_in_background = background
+        self._takeover_ms = takeover_ms
         self._callbacks: dict[Callable[[ConnectionState], None], None] = {}
         self._hold_callbacks: dict[Callable[[ConnectionState], None], None] = {}
         self._reported_state: ConnectionState | None = None
@@ -145,6 +147,7 @@ class Client:
     def _reset(self) -> None:
         """Create the state that a failed start() uses up."""
         self._session: Session = self._new_session()
+        self._session.wanted_takeover_ms = self._takeover_ms
         self._asked_timeout_ms = self._session.timeout_ms
         self._connector: Connector = Connector(
             self._session,

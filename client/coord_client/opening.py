@@ -63,12 +63,13 @@ def connect(
     timeout_ms = round(session_timeout_s * 1_000) if session else 0
     return Client(
         _default_hosts() if hosts is None else hosts,
-        SessionSettings(timeout_ms, client_name, takeover_ms=_takeover_ms(takeover_s, timeout_ms)),
+        SessionSettings(timeout_ms, client_name),
         request_timeout_s=request_timeout_s,
         dial=TcpDialer(tls),
         auth=auth,
         default_acl=default_acl,
         background=background,
+        takeover_ms=_takeover_ms(takeover_s, timeout_ms),
     )
 
 

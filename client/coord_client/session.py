@@ -31,7 +31,7 @@ from typing import Any, Final
 
 from coord.model import errors
 from coord.model.limits import CONNECTION_REQUESTS_MAX, WRITES_IN_FLIGHT_MAX
-from coord.model.requests import MEMBERS, Admin, Auth, Close, Connect, ListWatch, Ping
+from coord.model.requests import MEMBERS, Admin, Auth, Close, Connect, ListWatch, Ping, Takeover
 from coord.protocol.native.client import (
     OPENING,
     ClientCodec,
@@ -105,6 +105,8 @@ class Session:
         self.session_id = 0
         self.generation = 0
         self.timeout_ms = settings.timeout_ms
+        self.wanted_takeover_ms = 0
+        """How long the session should outlive a crash of this process; 0 for its timeout."""
         self.takeover_ms = 0
         """The takeover period that is in force on the connection of the last attach, or 0."""
         self.last_revision = 0
@@ -198,7 +200,7 @@ class Session:
     @property
     def is_takeover_ignored(self) -> bool:
         """Whether the server of the last attach is too old for the requested takeover period."""
-        return bool(self._settings.takeover_ms) and not self.info.get("takeover")
+        return bool(self.wanted_takeover_ms) and not self.info.get("takeover")
 
     def let_go(self) -> None:
         """The session is about to be ended: from now on the service may give everything away."""
@@ -518,11 +520,12 @@ class Session:
         self.timeout_ms, self.info = timeout_ms, info
         drift_ppm = max(self._settings.drift_ppm, info.get("drift_ppm", 0))
         self._liveness.attached(self._connect_sent_ms, now_ms, timeout_ms, drift_ppm)
-        self.takeover_ms = 0 if self.is_takeover_ignored else self._settings.takeover_ms
+        self.takeover_ms = 0 if self.is_takeover_ignored else self.wanted_takeover_ms
         if self.takeover_ms:
-            # A heartbeat carries the period, ahead of any request for a lock. If the handshake did,
-            # giving up on a slow one would look like a crash.
-            self._ping(now_ms)
+            # This precedes any request for a lock. If the handshake carried the period, giving up
+            # on a slow one would look like a crash.
+            self._xid += 1
+            self._urgent.append(encode_request(self._xid, Takeover(self.takeover_ms)))
         self._renumber(last_seq)
         self._become_attached()
 
@@ -657,17 +660,14 @@ class Session:
         due, why = self._liveness.due(now_ms, is_owed=self._is_owed())
         if due is Due.LEAVE:
             self._drop(why)
-        elif due is Due.PING:
-            self._ping(now_ms)
-        elif due is Due.PROBE:
+        elif due is not Due.NOTHING:
             self._xid = xid = self._xid + 1
-            self._liveness.probed(now_ms)
-            self._urgent.append(encode_request(xid, _PROBE))
-
-    def _ping(self, now_ms: int) -> None:
-        self._xid = xid = self._xid + 1
-        self._liveness.pinged(xid, now_ms)
-        self._urgent.append(encode_request(xid, Ping(self.takeover_ms)))
+            if due is Due.PING:
+                self._liveness.pinged(xid, now_ms)
+                self._urgent.append(encode_request(xid, Ping()))
+            else:
+                self._liveness.probed(now_ms)
+                self._urgent.append(encode_request(xid, _PROBE))
 
     def _sweep(self, now_ms: int) -> None:
         """Fail what is overdue; what remains gives the next deadline."""

@@ -21,5 +21,3 @@ class SessionSettings(NamedTuple):
     """Maximum drift of a server's clock, in parts per million. The server may raise it."""
     waiting_max: int = 16_384
     """Maximum queued operations. Further ones raise OverloadedError."""
-    takeover_ms: int = 0
-    """How long the session outlives a connection that the client closes; 0 for its timeout."""

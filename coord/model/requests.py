@@ -43,6 +43,7 @@ WATCH: Final = 202
 UNWATCH: Final = 203
 LIST_WATCH: Final = 204
 REFUSE: Final = 205
+TAKEOVER: Final = 206
 HISTORY: Final = 210
 WHY_SESSION: Final = 211
 RESULT_OF: Final = 212
@@ -256,9 +257,11 @@ class Sync(NamedTuple):
 class Ping(NamedTuple):
     """Heartbeat of a session; answered once the leader has acknowledged it."""
 
-    takeover_ms: int = 0
-    """If not 0, the session ends this long after the client closes the connection, unless it has
-    been attached again."""
+
+class Takeover(NamedTuple):
+    """End the session this long after the client closes the connection, unless it reattaches."""
+
+    takeover_ms: int
 
 
 class Close(NamedTuple):
@@ -380,6 +383,7 @@ Request = (
     | Question
     | Sync
     | Ping
+    | Takeover
     | Close
     | Stream
     | WatchRequest

@@ -13,7 +13,9 @@ from tests.client.fake_server import FakeCluster
 from tests.client.virtual import now_ms
 
 
-def client_of(cluster: FakeCluster, *, chroot: str = "", **settings: Any) -> Client:
+def client_of(
+    cluster: FakeCluster, *, chroot: str = "", takeover_ms: int = 0, **settings: Any
+) -> Client:
     """A client whose network is the fake, whose clock is virtual and whose dice are loaded."""
     return Client(
         cluster.connect_string + chroot,
@@ -21,6 +23,7 @@ def client_of(cluster: FakeCluster, *, chroot: str = "", **settings: Any) -> Cli
         dial=cluster.dial,
         clock_ms=now_ms,
         spread=lambda: 0.0,
+        takeover_ms=takeover_ms,
     )
 
 

@@ -96,12 +96,9 @@ class AppClient:
         self.stream = network.kernel.streams.get(f"client/{name}")
         self._network = network
         self._settings = SessionSettings(
-            timeout_ms=timeout_ms,
-            client_name=name,
-            attach_ms=patience_ms,
-            probe_ms=patience_ms,
-            takeover_ms=takeover_ms,
+            timeout_ms=timeout_ms, client_name=name, attach_ms=patience_ms, probe_ms=patience_ms
         )
+        self._takeover_ms = takeover_ms
         self._hosts = ",".join(host_name(node + 1) for node in range(nodes))
         self._app = make_app(self)
         self._stopping = False
@@ -163,6 +160,7 @@ class AppClient:
             dial=self._dial,
             clock_ms=self.process.clock.monotonic_ms,
             spread=self.stream.random,
+            takeover_ms=self._takeover_ms,
         )
         machine = client._session
         self._recorder = SessionRecorder(machine, self.process, self.history)

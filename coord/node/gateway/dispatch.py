@@ -93,6 +93,7 @@ class Dispatcher:
         self._handlers: dict[type, Handler] = {
             rq.HangUp: self._refuse_and_close,
             rq.Ping: self._answer_ping,
+            rq.Takeover: self._set_takeover,
             rq.Connect: attachments.connect,
             DeferredWrite: writer.serve,
         }
@@ -150,7 +151,6 @@ class Dispatcher:
             if conn.is_zookeeper:
                 self._replies.answer_ping(conn, xid)
             else:
-                conn.set_takeover(request.takeover_ms)
                 self._liveness.ping(conn, xid)
         elif kind is rq.Connect and (conn.waiting or conn.is_logging_in):
             self._queue(conn, xid, request, seq, acked)
@@ -324,6 +324,10 @@ class Dispatcher:
 
     def _answer_ping(self, conn: Connection, xid: int, _request: rq.Ping) -> None:
         self._replies.answer_ping(conn, xid)
+
+    def _set_takeover(self, conn: Connection, xid: int, request: rq.Takeover) -> None:
+        conn.set_takeover(request.takeover_ms)
+        self._replies.reply(conn, xid)
 
     def _refuse_and_close(self, conn: Connection, xid: int, request: rq.HangUp) -> None:
         self._replies.refuse(conn, xid, request.error)

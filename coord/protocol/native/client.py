@@ -39,6 +39,7 @@ OP_OF: Final[dict[type, int]] = {
     requests.WhoAmI: requests.WHO_AM_I,
     requests.Sync: requests.SYNC,
     requests.Ping: requests.PING,
+    requests.Takeover: requests.TAKEOVER,
     requests.Close: requests.CLOSE,
     requests.Watch: requests.WATCH,
     requests.ListWatch: requests.LIST_WATCH,
@@ -150,8 +151,6 @@ def _payload(xid: int, request: requests.Request, seq: int, acked: int) -> bytes
         op, arguments = OP_OF[type(request)], tuple(request)
         if isinstance(request, requests.Create):
             arguments = _create_arguments(request)
-        elif op == requests.PING and not arguments[0]:
-            arguments = ()  # Servers up to 0.4.0 refuse any argument.
     if type(request) not in _SEQUENCED:
         return cast(bytes, _pack((xid, op, *arguments)))
     assert 0 <= acked < seq, "a write carries a seq above what is acknowledged"

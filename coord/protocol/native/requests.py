@@ -342,8 +342,13 @@ def _sync(arguments: Arguments) -> requests.Sync:
 
 
 def _ping(arguments: Arguments) -> requests.Ping:
-    (takeover_ms,) = _fill(arguments, ("takeover_ms",), 0)
-    return requests.Ping(_int(takeover_ms, "takeover_ms", 0, TAKEOVER_MS_MAX))
+    _fill(arguments, ())
+    return requests.Ping()
+
+
+def _takeover(arguments: Arguments) -> requests.Takeover:
+    (takeover_ms,) = _fill(arguments, ("takeover_ms",))
+    return requests.Takeover(_int(takeover_ms, "takeover_ms", 1, TAKEOVER_MS_MAX))
 
 
 def _close(arguments: Arguments) -> requests.Close:
@@ -454,6 +459,7 @@ OTHERS: Final[dict[int, Callable[[Arguments], requests.Request]]] = {
     requests.WHO_AM_I: _who_am_i,
     requests.SYNC: _sync,
     requests.PING: _ping,
+    requests.TAKEOVER: _takeover,
     requests.CHILDREN: _children,
     requests.WATCH: _watch,
     requests.UNWATCH: _unwatch,

@@ -99,9 +99,8 @@ class NativeStore(Store):
         self._writer = writer
         self.client = Client(
             hosts,
-            SessionSettings(
-                round(session_timeout_s * 1_000), name, takeover_ms=round(takeover_s * 1_000)
-            ),
+            SessionSettings(round(session_timeout_s * 1_000), name),
+            takeover_ms=round(takeover_s * 1_000),
             request_timeout_s=request_timeout_s,
             machine=self._make_session,
             dial=self._dial,

@@ -30,6 +30,7 @@ SAMPLES: Final[dict[str, Any]] = {
     "session_id": 0,
     "secret": b"",
     "timeout_ms": 1_000,
+    "takeover_ms": 800,
     "field": "version",
     "relation": "=",
     "operand": 1,
