@@ -67,6 +67,7 @@ from coord_client.recipes import (
     MultiLock,
     Partitioner,
     ReadWriteLock,
+    Scheduler,
     Semaphore,
     WorkQueue,
 )
@@ -93,6 +94,7 @@ from coord_client.sync_recipes import (
     SyncLock,
     SyncMembership,
 )
+from coord_client.sync_scheduler import SyncScheduledRun, SyncScheduler
 from coord_client.sync_work import (
     SyncBarrier,
     SyncCounter,
@@ -143,6 +145,8 @@ __all__ = [
     "SyncPartition",
     "SyncPartitioner",
     "SyncReadWriteLock",
+    "SyncScheduledRun",
+    "SyncScheduler",
     "SyncService",
     "SyncServiceView",
     "SyncStream",
@@ -775,6 +779,43 @@ class SyncClient:
         return SyncPartitioner(
             background, inner, Partitioner(inner, path, partitions, identity, acl=acl)
         )
+
+    def scheduler(
+        self,
+        path: str,
+        *,
+        cron: str | None = None,
+        every_s: int | None = None,
+        timezone: str = "UTC",
+        identity: str | None = None,
+        allow_overlap: bool = False,
+        max_delay_s: float = 60.0,
+        max_runtime_s: float | None = None,
+        drain_s: float = 3.0,
+        keep: int = 50,
+        acl: Iterable[Acl] | None = None,
+    ) -> SyncScheduler:
+        """Create a job that is due by the expression ``cron``, or every ``every_s`` seconds.
+
+        Its ``run_forever(work)`` calls ``work`` for each run that this process gets. The options
+        are those of :class:`coord_client.Scheduler`.
+        """
+        background, inner = self._started()
+        scheduler = Scheduler(
+            inner,
+            path,
+            cron=cron,
+            every_s=every_s,
+            timezone=timezone,
+            identity=identity,
+            allow_overlap=allow_overlap,
+            max_delay_s=max_delay_s,
+            max_runtime_s=max_runtime_s,
+            drain_s=drain_s,
+            keep=keep,
+            acl=acl,
+        )
+        return SyncScheduler(background, inner, scheduler)
 
 
 class SyncTransaction(Operations):

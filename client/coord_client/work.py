@@ -73,6 +73,20 @@ async def wait_despite_cancellation(is_done: Callable[[], bool]) -> None:
         raise cancelled
 
 
+async def finish(task: asyncio.Future[T], on_cancel: Callable[[], object] = lambda: None) -> T:
+    """Wait for ``task``. Cancellation of the caller takes effect only when ``task`` is done."""
+    cancelled: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancelled = error
+            on_cancel()
+    if cancelled is not None:
+        raise cancelled from (None if task.cancelled() else task.exception())
+    return task.result()
+
+
 def _current_owner() -> Owner:
     return calling_thread.get() or asyncio.current_task()
 

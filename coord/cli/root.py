@@ -110,7 +110,6 @@ COMMANDS: Final = {name: entry for section in SECTIONS.values() for name, entry 
 EXTRA_OF_MODULE: Final = {
     "aiohttp": "server",
     "click": "cli",
-    "cronsim": "agent",
     "cryptography": "server",
     "dns": "agent",
     "jinja2": "agent",

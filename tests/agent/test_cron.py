@@ -12,12 +12,14 @@ from datetime import datetime
 import pytest
 
 from coord.agent.cron import task
-from coord.agent.cron.history import COUNT_MAX, History, Run
-from coord.agent.cron.schedule import Schedule
 from coord.agent.tasks import Report
+from coord.cli.agent.cron import parse_schedule
 from coord.model.errors import ConfigError
 from coord.model.znode import CreateMode
 from coord_client import connect
+from coord_client.recipes.scheduling.history import COUNT_MAX, History, RunRecord
+from coord_client.recipes.scheduling.runner import read_history
+from coord_client.recipes.scheduling.schedule import Schedule
 from tests.polling import until
 
 MINUTELY = Schedule.parse("* * * * *")
@@ -51,6 +53,8 @@ def test_clock_changes(expression, start, expected):
     ("expression", "zone", "message"),
     [
         ("* * *", "UTC", "expected MINUTE"),
+        ("@every 0s", "UTC", "from 1s to 366d"),
+        ("@every 1.5s", "UTC", "a whole number"),
         ("@reboot", "UTC", "expected MINUTE"),
         ("61 * * * *", "UTC", "bad minute"),
         ("61 * * * * *", "UTC", "bad second"),
@@ -63,7 +67,7 @@ def test_clock_changes(expression, start, expected):
 def test_invalid_schedules(expression, zone, message):
     """The error says which part is wrong."""
     with pytest.raises(ConfigError, match=message):
-        Schedule.parse(expression, zone)
+        parse_schedule(expression, zone)
 
 
 def test_only_the_latest_run_starts_after_a_gap():
@@ -71,15 +75,15 @@ def test_only_the_latest_run_starts_after_a_gap():
     history = History(last=60)
 
     assert history.plan(MINUTELY, 119, 30, is_blocked=False) == []
-    assert history.plan(MINUTELY, 120, 30, is_blocked=True) == [Run(120, "skipped")]
+    assert history.plan(MINUTELY, 120, 30, is_blocked=True) == [RunRecord(120, "skipped")]
     assert history.plan(MINUTELY, 310, 600, is_blocked=False) == [
-        Run(120, "missed", until=240, count=3),
-        Run(300, "running"),
+        RunRecord(120, "missed", until=240, count=3),
+        RunRecord(300, "running"),
     ]
     assert history.plan(MINUTELY, 340, 30, is_blocked=False) == [
-        Run(120, "missed", until=300, count=4)
+        RunRecord(120, "missed", until=300, count=4)
     ]
-    assert history.missed(EVERY_SECOND, 10**9) == Run(
+    assert history.missed(EVERY_SECOND, 10**9) == RunRecord(
         61, "missed", until=10**9, count=COUNT_MAX, count_is_exact=False
     )
 
@@ -88,15 +92,20 @@ def test_a_new_schedule_has_missed_nothing():
     """Times before a change of schedule are not reported."""
     history = History(last=60).adopt(MINUTELY, since=1_000)
 
-    assert history.plan(MINUTELY, 1_020, 30, is_blocked=False) == [Run(1_020, "running")]
+    assert history.plan(MINUTELY, 1_020, 30, is_blocked=False) == [RunRecord(1_020, "running")]
 
 
 def test_history_is_bounded():
     """Old entries go, except active runs; consecutive skips share an entry."""
-    runs = [Run(1, "running"), Run(2, "failed"), Run(3, "failed"), Run(4, "skipped")]
-    history = History().add([*runs, Run(5, "skipped")], keep=2)
+    runs = [
+        RunRecord(1, "running"),
+        RunRecord(2, "failed"),
+        RunRecord(3, "failed"),
+        RunRecord(4, "skipped"),
+    ]
+    history = History().add([*runs, RunRecord(5, "skipped")], keep=2)
 
-    assert history.runs == (runs[0], runs[2], Run(4, "skipped", until=5, count=2))
+    assert history.runs == (runs[0], runs[2], RunRecord(4, "skipped", until=5, count=2))
     assert history.last == 5
     assert History.decode(history.encode(), "/h") == history
     assert history.mark_lost({1}) == history
@@ -126,7 +135,7 @@ def _named(events, name):
 
 async def _runs(cluster):
     async with connect(cluster.hosts) as client:
-        return (await task.read_history(client, "/job"))[0].runs
+        return (await read_history(client, "/job"))[0].runs
 
 
 async def test_each_run_starts_once(coord_cluster, tmp_path):
@@ -237,7 +246,9 @@ async def test_a_reload_lets_the_active_run_finish(coord_cluster, tmp_path):
 
 def _jumped(now):
     """The history of a minutely job after all clocks were 60 days ahead for one run."""
-    history = History(MINUTELY.expression, MINUTELY.timezone).add([Run(now - 60, "succeeded")], 50)
+    history = History(MINUTELY.expression, MINUTELY.timezone).add(
+        [RunRecord(now - 60, "succeeded")], 50
+    )
     ahead = history.plan(MINUTELY, now + 60 * 86_400, 60, is_blocked=False)
     return history.add([ahead[0], replace(ahead[1], status="succeeded")], 50)
 
@@ -248,15 +259,15 @@ def test_runs_resume_after_a_jump_ahead_but_do_not_repeat_after_a_jump_back():
 
     resumed = history.rewind(MINUTELY, 6_030)
 
-    assert resumed.plan(MINUTELY, 6_061, 60, is_blocked=False) == [Run(6_060, "running")]
-    assert resumed.runs == (Run(5_940, "succeeded"),)
+    assert resumed.plan(MINUTELY, 6_061, 60, is_blocked=False) == [RunRecord(6_060, "running")]
+    assert resumed.runs == (RunRecord(5_940, "succeeded"),)
     assert history.rewind(MINUTELY, 3_000) == history
 
 
 async def test_a_host_resumes_a_job_whose_history_is_in_the_future(coord_cluster):
     """The job used to wait for 60 days."""
     now = int(time.time())
-    gap = Run(now - 5, "missed", until=now + 60 * 86_400, count=COUNT_MAX)
+    gap = RunRecord(now - 5, "missed", until=now + 60 * 86_400, count=COUNT_MAX)
     history = History(EVERY_SECOND.expression, EVERY_SECOND.timezone).add([gap], 50)
     async with _host(coord_cluster, "true") as events:
         await until(lambda: _named(events, "scheduled"))

@@ -39,12 +39,14 @@ class FakeNode:
     version: int = 0
     aversion: int = 0
     created: int = 0
+    mtime_ms: int = 0
     children: set[str] = field(default_factory=set)
 
     def stat(self) -> bytes:
         """The packed Stat."""
         return Stat(
-            self.czxid, self.mzxid, 0, 0, self.version, 2 * self.created - len(self.children),
+            self.czxid, self.mzxid, 0, self.mtime_ms, self.version,
+            2 * self.created - len(self.children),
             self.aversion, self.owner, len(self.data), len(self.children), self.pzxid,
         ).pack()  # fmt: skip
 
@@ -55,6 +57,7 @@ class FakeTree:
     def __init__(self, is_open: Callable[[int], bool]) -> None:
         self.nodes: dict[str, FakeNode] = {"/": FakeNode(b"", (), 0, 0)}
         self._is_open = is_open
+        self.clock: Callable[[], float] = lambda: 0
 
     def get(self, path: str) -> FakeNode:
         """Raises NoNodeError."""
@@ -116,6 +119,7 @@ class FakeTree:
                 node = self._versioned(path, version)
                 before = node.stat(), node.data
                 node.data, node.mzxid, node.version = data, revision, node.version + 1
+                node.mtime_ms = round(self.clock() * 1_000)
                 change = Change(ChangeKind.DATA, path, revision, node.stat(), data, *before)
                 return (node.stat(),), [change]
             case rq.SetAcl(path, acl, version):

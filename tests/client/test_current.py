@@ -22,6 +22,7 @@ from coord_client import (
     NoInstanceError,
     Partitioner,
     ReadWriteLock,
+    Scheduler,
     Semaphore,
     Service,
     ServiceView,
@@ -35,7 +36,7 @@ from tests.client.virtual import fast_in_virtual_time, now_ms
 
 
 async def first_term(run, work):
-    """Run an election or partitioner until it has called ``work`` once."""
+    """Run an election, partitioner or scheduler until it has called ``work`` once."""
     called = asyncio.Event()
 
     async def once(hold):
@@ -66,6 +67,7 @@ async def with_job(queue, work):
 GRANTS = {
     "election": lambda c, work: first_term(LeaderElection(c, "/r", "a").run_forever, work),
     "partition": lambda c, work: first_term(Partitioner(c, "/r", ["p"], "a").run, work),
+    "run": lambda c, work: first_term(Scheduler(c, "/r", every_s=1).run_forever, work),
     "lock": lambda c, work: within(Lock(c, "/r"), work),
     "semaphore": lambda c, work: within(Semaphore(c, "/r", 2), work),
     "read lock": lambda c, work: within(ReadWriteLock(c, "/r").read, work),
@@ -122,6 +124,7 @@ def slow_paths(monkeypatch):
 
 @pytest.mark.parametrize("slow", ["/data", "/data/group"])
 @pytest.mark.parametrize("grant", GRANTS)
+@pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_copies_are_current_at_every_grant(cluster, slow_paths, grant, slow):
     """A service that started during an outage led first, and wrote from its default.

@@ -8,6 +8,7 @@ import inspect
 import logging
 import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -21,6 +22,7 @@ from coord_client import (
     MultiLock,
     Partitioner,
     ReadWriteLock,
+    Scheduler,
     Semaphore,
     WorkQueue,
     sync_locks,
@@ -39,6 +41,7 @@ STILL_RUNNING = "is still running .* after it was told to stop"
 @pytest.fixture
 def blocking(cluster):
     """A blocking client."""
+    cluster.tree.clock = time.time
     with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
         yield client
 
@@ -88,12 +91,16 @@ ASYNC_RUNNERS = {
     "run": lambda client: LeaderElection(client, "/r", "me").run,
     "run_forever": lambda client: LeaderElection(client, "/r", "me").run_forever,
     "partitioner": lambda client: Partitioner(client, "/r", ["p"], "me").run,
+    "scheduler": lambda client: Scheduler(client, "/r", every_s=1).run_forever,
 }
-BLOCKING_RUNNERS = ("run", "run_forever", "partitioner")
+BLOCKING_RUNNERS = ("run", "run_forever", "partitioner", "scheduler")
 
 
 def blocking_runner(client, name):
     """A method that runs work, and the function that stops it."""
+    if name == "scheduler":
+        scheduler = client.scheduler("/r", every_s=1)
+        return scheduler.run_forever, scheduler.cancel
     if name == "partitioner":
         partitioner = client.partitioner("/r", ["p"], "me")
         return partitioner.run, partitioner.stop
@@ -110,6 +117,7 @@ async def complaints(work, caplog):
     return caplog.text
 
 
+@pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("runner", ASYNC_RUNNERS)
 @pytest.mark.parametrize(
     ("work", "advice"),
@@ -182,6 +190,7 @@ async def test_leader_that_ends_badly(cluster, caplog, work, advice):
 
 @pytest.mark.parametrize("runner", ASYNC_RUNNERS)
 @pytest.mark.parametrize("reason", ["loss", "shutdown"])
+@pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("stop_s", [1, 60])
 @fast_in_virtual_time
 async def test_work_that_swallows_cancellation(cluster, caplog, runner, reason, stop_s):

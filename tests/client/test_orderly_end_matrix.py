@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.xdist_group
 ROOT = Path(__file__).parents[2]
 RECIPES = (
     *("lock", "acquire", "semaphore", "read_lock", "multi_lock", "double_barrier"),
-    *("election", "job", "partitioner"),
+    *("election", "job", "partitioner", "scheduler"),
 )
 WAYS = ("task", "to_thread", "executor", "thread", "daemon", "pool", "submit", "fork")
 SIGNALS = {"sigterm": signal.SIGTERM, "ctrl-c": signal.SIGINT}

@@ -1,7 +1,7 @@
 """Locks, leader election and group membership, built on the client.
 
 ``lock.py`` and ``election.py`` use ``sequence.py`` (the wait queue) and ``hold.py`` (ownership).
-Barriers, the counter, the work queue and the partitioner use ``directory.py``.
+Barriers, the counter, the work queue, the partitioner and the scheduler use ``directory.py``.
 ``coord.model.recipes`` defines the znode layout. See ``docs/guide/recipes.md``.
 """
 
@@ -17,6 +17,9 @@ from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import BaseLock, Holder, Lock
 from coord_client.recipes.multi_lock import MultiHold, MultiLock
 from coord_client.recipes.partitioner import Partition, Partitioner
+from coord_client.recipes.scheduler import Scheduler
+from coord_client.recipes.scheduling.history import RunRecord
+from coord_client.recipes.scheduling.runner import ScheduledRun
 from coord_client.recipes.shared_locks import ReadWriteLock, Semaphore
 from coord_client.recipes.work_queue import Job, WorkQueue
 
@@ -40,6 +43,9 @@ __all__ = [
     "Partition",
     "Partitioner",
     "ReadWriteLock",
+    "RunRecord",
+    "ScheduledRun",
+    "Scheduler",
     "Semaphore",
     "WorkQueue",
 ]

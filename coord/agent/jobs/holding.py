@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 
 from coord.agent.jobs.job import Job
+from coord_client.work import finish as finish  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from coord_client.recipes import Hold
 
-T = TypeVar("T")
 
 RENEW_INTERVAL_S: Final = 0.2
 RENEW_INTERVAL_MAX_S: Final = 1.0
@@ -123,17 +123,3 @@ async def run_job(
         )
     )
     return await finish(running, on_cancel=job.terminate)
-
-
-async def finish(task: asyncio.Future[T], on_cancel: Callable[[], object] = lambda: None) -> T:
-    """Wait for ``task``. Cancellation of the caller takes effect only when ``task`` is done."""
-    cancelled: asyncio.CancelledError | None = None
-    while not task.done():
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError as error:
-            cancelled = error
-            on_cancel()
-    if cancelled is not None:
-        raise cancelled from (None if task.cancelled() else task.exception())
-    return task.result()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import socket
 import time
 from dataclasses import asdict
@@ -11,13 +12,14 @@ from typing import Any, Final
 import click
 
 from coord.agent.cron import task
-from coord.agent.cron.history import History
-from coord.agent.cron.schedule import Schedule
 from coord.agent.tasks import Task
 from coord.cli.agent.runner import TaskCommand
 from coord.cli.common import context, output
 from coord.cli.common.arguments import DURATION, path_argument
-from coord.model.errors import NoNodeError
+from coord.model.errors import BadArgumentsError, ConfigError, NoNodeError
+from coord_client.recipes.scheduling.history import KEEP_MAX, History
+from coord_client.recipes.scheduling.runner import read_history
+from coord_client.recipes.scheduling.schedule import Schedule
 
 OVERDUE_S: Final = 60.0
 """The history shows a run that no host has accounted for after this long as missed."""
@@ -25,22 +27,30 @@ OVERDUE_S: Final = 60.0
 _COLOURS: Final = {"succeeded": output.GOOD, "running": None, "skipped": output.DOUBTFUL}
 
 
+def parse_schedule(expression: str, timezone: str) -> Schedule:
+    """Raises ConfigError, in the terms of the command line."""
+    try:
+        return Schedule.parse(expression, timezone)
+    except BadArgumentsError as error:
+        raise ConfigError(re.sub(r"^timezone", "--timezone", str(error))) from None
+
+
 @click.command("cron", options_metavar="--history [OPTIONS]")
 @click.option("--history", is_flag=True, expose_value=False, help="Show the history.")
 @path_argument
 @context.data_options
 def history_command(target: context.Target, path: str) -> None:
-    """Show the recorded runs of the job at PATH, oldest first."""
+    """Show the recorded runs of the command or Python function at PATH, oldest first."""
     try:
-        history, _, _ = context.call(target, lambda client: task.read_history(client, path))
+        history, _, _ = context.call(target, lambda client: read_history(client, path))
     except NoNodeError:
         history = History()
     if not history.schedule:
         raise NoNodeError(f"there is no cron job at {path}")
-    schedule, now = Schedule.parse(history.schedule, history.timezone), time.time()
+    schedule, now = parse_schedule(history.schedule, history.timezone), time.time()
     # With every host down, nothing records the gap.
     if overdue := history.missed(schedule, now - OVERDUE_S):
-        history = history.add([overdue], task.KEEP_MAX)
+        history = history.add([overdue], KEEP_MAX)
     if target.as_json:
         for run in history.runs:
             output.json_line(asdict(run))
@@ -127,7 +137,7 @@ def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Tas
     is never retried. Results and missed runs are recorded below PATH.
 
     SCHEDULE is 'MINUTE HOUR DAY MONTH WEEKDAY' as in crontab(5), optionally preceded by SECOND,
-    or @hourly, @daily, @weekly, @monthly or @yearly.
+    or @hourly, @daily, @weekly, @monthly, @yearly, or an interval such as '@every 90s'.
 
     \b
     Examples:
@@ -142,5 +152,5 @@ def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Tas
       COORD_PATH       PATH
       COORD_HOSTS      the value of --hosts
     """
-    parsed = Schedule.parse(schedule, timezone)
+    parsed = parse_schedule(schedule, timezone)
     return Task(task.run, task.CronSettings(parsed, allow_overlap=overlap == "allow", **rest))

@@ -73,6 +73,8 @@ async def use_recipe(client):
     """Run the work under a hold of the chosen recipe."""
     if RECIPE == "election":
         return await aio.LeaderElection(client, PATH, "old").run_forever(work)
+    if RECIPE == "scheduler":
+        return await aio.Scheduler(client, PATH, every_s=1, drain_s=0.1).run_forever(work)
     if RECIPE == "partitioner":
         with contextlib.suppress(errors.ConnectionLostError):  # It ends with its client.
             await aio.Partitioner(client, PATH, ["p"], "old").run(work)
@@ -120,6 +122,9 @@ def blocking_recipe(client, work):
     if RECIPE == "partitioner":
         partitioner = client.partitioner(PATH, ["p"], "old")
         return lambda: partitioner.run(work), partitioner.stop
+    if RECIPE == "scheduler":
+        scheduler = client.scheduler(PATH, every_s=1, drain_s=0.1)
+        return lambda: scheduler.run_forever(work), scheduler.cancel
     make = {
         "job": lambda: client.work_queue(PATH).get(),
         "acquire": lambda: client.lock(PATH).acquire(timeout_s=60),

@@ -8,18 +8,20 @@ from collections.abc import Collection
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final, Self
 
-from coord.agent.cron.schedule import Schedule
 from coord.model.errors import ConfigError
+from coord_client.recipes.scheduling.schedule import Schedule
 
+KEEP_MAX: Final = 1_000
 COUNT_MAX: Final = 1_000
 """Counting the runs of a gap stops here, because it blocks the event loop."""
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunRecord:
     """One run, or consecutive runs that did not start for the same reason."""
 
     scheduled: int
+    """When the run was due, in seconds since the epoch."""
     status: str
     """running, succeeded, failed, timed_out, stopped, lost, skipped or missed."""
     host: str | None = None
@@ -33,7 +35,10 @@ class Run:
     count_is_exact: bool = True
 
     def describe(self, schedule: Schedule) -> str:
-        """What the status does not say. May be empty."""
+        """What the status does not say. May be empty.
+
+        :meta private:
+        """
         parts = [self.detail] if self.detail else []
         if self.exit_code:
             parts.append(f"exit code {self.exit_code}")
@@ -55,14 +60,14 @@ class History:
     """When the schedule took effect. Earlier times do not count as missed."""
     last: int = 0
     """No host starts a run that was due at or before it. Only ``rewind`` lowers it."""
-    runs: tuple[Run, ...] = ()
+    runs: tuple[RunRecord, ...] = ()
 
     @classmethod
     def decode(cls, data: bytes, path: str) -> Self:
         """Raises ConfigError. Ignores unknown keys, which a later version may add."""
         try:
             stored = json.loads(data or b"{}")
-            runs = tuple(Run(**_known(Run, run)) for run in stored.get("runs", ()))
+            runs = tuple(RunRecord(**_known(RunRecord, run)) for run in stored.get("runs", ()))
             return cls(**_known(cls, stored) | {"runs": runs})
         except (ValueError, TypeError, AttributeError, RecursionError):
             raise ConfigError(f"{path} does not hold a cron history; delete it to reset") from None
@@ -113,7 +118,7 @@ class History:
         )
         return replace(self, runs=tuple(runs))
 
-    def missed(self, schedule: Schedule, end: float) -> Run | None:
+    def missed(self, schedule: Schedule, end: float) -> RunRecord | None:
         """The runs due up to ``end`` that are not accounted for."""
         last = schedule.latest(self.settled, end)
         if last is None:
@@ -121,22 +126,22 @@ class History:
         due = itertools.takewhile(lambda time: time <= last, schedule.after(self.settled))
         times = list(itertools.islice(due, COUNT_MAX))
         until = last if len(times) > 1 else None
-        return Run(
+        return RunRecord(
             times[0], "missed", until=until, count=len(times), count_is_exact=times[-1] == last
         )
 
     def plan(
         self, schedule: Schedule, now: float, max_delay_s: float, *, is_blocked: bool
-    ) -> list[Run]:
+    ) -> list[RunRecord]:
         """Account for every run due up to ``now``. Only the last entry can be "running"."""
         due = schedule.latest(max(self.settled, now - max_delay_s), now)
         missed = self.missed(schedule, now if due is None else due - 1)
         runs = [missed] if missed else []
         if due is not None:
-            runs.append(Run(due, "skipped" if is_blocked else "running"))
+            runs.append(RunRecord(due, "skipped" if is_blocked else "running"))
         return runs
 
-    def add(self, new: Collection[Run], keep: int) -> Self:
+    def add(self, new: Collection[RunRecord], keep: int) -> Self:
         """Append entries. Keeps the last ``keep``, and older ones that are still running."""
         runs, last = list(self.runs), self.last
         for run in new:
@@ -150,11 +155,15 @@ class History:
         kept = [run for run in runs[:-keep] if run.status == "running"] + runs[-keep:]
         return replace(self, last=last, runs=tuple(kept))
 
-    def finish(self, result: Run) -> Self:
+    def finish(self, result: RunRecord) -> Self:
         """Replace a run's entry with its result, even if the run was considered lost."""
-        runs = (result if run.scheduled == result.scheduled else run for run in self.runs)
+        # A repeated write must not replace a missed entry that later runs have joined.
+        runs = (
+            result if (run.scheduled, run.until) == (result.scheduled, None) else run
+            for run in self.runs
+        )
         return replace(self, runs=tuple(runs))
 
 
-def _known(kind: type[Run | History], stored: dict[str, Any]) -> dict[str, Any]:
+def _known(kind: type[RunRecord | History], stored: dict[str, Any]) -> dict[str, Any]:
     return {field.name: stored[field.name] for field in fields(kind) if field.name in stored}

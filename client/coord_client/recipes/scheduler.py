@@ -1,0 +1,170 @@
+"""Calls a function on a schedule, in one of the processes that share a path."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from coord.model.acl import Acl
+from coord.model.errors import BadArgumentsError, CoordError, MisuseError, NoNodeError
+from coord.model.text import printable
+from coord_client.arguments import check_function
+from coord_client.client import Client
+from coord_client.log import log
+from coord_client.recipes.directory import checked_int
+from coord_client.recipes.mistakes import await_work
+from coord_client.recipes.scheduling.history import KEEP_MAX, RunRecord
+from coord_client.recipes.scheduling.runner import (
+    JobSettings,
+    Runner,
+    ScheduledRun,
+    directory_of,
+    read_history,
+)
+from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
+from coord_client.recipes.sequence import first_of
+from coord_client.work import wait_despite_cancellation
+
+_DETAIL_BYTES: Final = 200
+"""The longest history must fit in a znode even if every run has failed."""
+
+Work = Callable[[ScheduledRun], Awaitable[object]]
+
+
+class Scheduler:
+    """Starts each run of a job in at most one of the processes that use ``path``.
+
+    ``await Scheduler(client, "/cron/report", every_s=60).run_forever(work)``
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        path: str,
+        *,
+        cron: str | None = None,
+        every_s: int | None = None,
+        timezone: str = "UTC",
+        identity: str | None = None,
+        allow_overlap: bool = False,
+        max_delay_s: float = 60.0,
+        max_runtime_s: float | None = None,
+        drain_s: float = 3.0,
+        keep: int = 50,
+        acl: Iterable[Acl] | None = None,
+    ) -> None:
+        """Give either ``cron``, an expression in ``timezone``, or the interval ``every_s``.
+
+        A run is skipped while an earlier one is active, unless ``allow_overlap``. It may start up
+        to ``max_delay_s`` late. It is told to stop after ``max_runtime_s``, or ``drain_s`` into a
+        shutdown. The history has ``keep`` entries, and calls this process ``identity`` (None: its
+        host name and process id). ``acl``: as for :class:`Lock`.
+
+        Raises BadArgumentsError, or ConfigError for an expression without the extra ``cron``.
+        """
+        self._dir = directory_of(client, path, acl)
+        if path == "/":
+            raise BadArgumentsError("path must not be /: use a znode such as /cron/report")
+        if (cron is None) == (every_s is None):
+            raise BadArgumentsError("give either cron or every_s")
+        if cron is None:
+            cron = f"@every {checked_int('every_s', every_s, 1, INTERVAL_MAX_S)}s"
+        if identity is None:
+            identity = f"{socket.gethostname()}:{os.getpid()}"
+        for name, text in {"cron": cron, "timezone": timezone, "identity": identity}.items():
+            if not isinstance(text, str):
+                raise BadArgumentsError(f"{name} must be a str, not {type(text).__name__}")
+        checked_int("the length of identity", len(identity), 1, 255)
+        if max_runtime_s is not None:
+            _checked_seconds("max_runtime_s", max_runtime_s, 0.001)
+        self._settings = partial(
+            JobSettings,
+            schedule=Schedule.parse(cron, timezone),
+            identity=identity,
+            allow_overlap=allow_overlap,
+            max_delay_s=_checked_seconds("max_delay_s", max_delay_s, 1),
+            max_runtime_s=max_runtime_s,
+            keep=checked_int("keep", keep, 1, KEEP_MAX),
+            drain_s=_checked_seconds("drain_s", drain_s, 0),
+            stop_detail="it was told to stop for a shutdown",
+        )
+
+    async def run_forever(self, work: Work) -> None:
+        """Call ``work(run)`` for each run that this process gets, until cancelled or closed.
+
+        ``work`` is cancelled if its hold is lost. If it raises, that is logged and recorded, and
+        the schedule goes on. A run is never retried. Only errors that rule out scheduling are
+        raised, such as NoAuthError and ForeignPathError.
+        """
+        check_function("work", work, is_awaited=True)
+        settings = self._settings(execute=partial(self._execute, work))
+        await Runner(self._dir, settings, _Log(), time.time).run()
+
+    async def history(self, timeout_s: float | None = None) -> list[RunRecord]:
+        """Return the recorded runs of all processes, oldest first."""
+        try:
+            async with self._dir.timeout("read the history of", timeout_s):
+                history, _, _ = await read_history(self._dir.client, self._dir.path)
+        except NoNodeError:
+            return []
+        return list(history.runs)
+
+    async def _execute(self, work: Work, claim: RunRecord, run: ScheduledRun) -> RunRecord:
+        subject = f"the run of {self._dir.path} due {run.due}"
+        run.log_as(subject)
+        task = asyncio.create_task(await_work(work, run))
+        try:
+            await first_of(asyncio.wait([task]), run.wait_lost())
+        except asyncio.CancelledError:
+            run.revoke()  # The same cause may have cancelled the function already.
+            raise
+        finally:
+            if is_stopped := task.cancel():
+                run.tell_to_stop()
+            try:
+                await wait_despite_cancellation(task.done)
+            finally:
+                await run.wait_calls(error := _failure(task, run, subject))
+        if is_stopped or (run.is_lost and isinstance(error, CoordError | None)):
+            return replace(claim, status="stopped", detail="its hold was lost")
+        if error is None:
+            return replace(claim, status="succeeded")
+        detail = printable(repr(error)).encode(errors="replace")
+        return replace(
+            claim, status="failed", detail=detail[:_DETAIL_BYTES].decode(errors="ignore")
+        )
+
+
+def _failure(task: asyncio.Task[None], run: ScheduledRun, subject: str) -> BaseException | None:
+    """Log and return what the function has raised."""
+    error = None if task.cancelled() else task.exception()
+    if task.cancelled() and not run.is_revoked:
+        error = MisuseError("work raised CancelledError, although the scheduler did not cancel it")
+    # A CoordError is how the work often learns of a loss, which has been logged.
+    if error is not None and (run.is_valid or not isinstance(error, CoordError)):
+        log.error("%s failed: %r", subject, error, exc_info=error)
+    return error
+
+
+def _checked_seconds(name: str, value: object, low: float) -> float:
+    if isinstance(value, int | float) and value >= low:
+        return value
+    raise BadArgumentsError(f"{name} must be a number of at least {low:g}, not {value!r}")
+
+
+class _Log:
+    """Writes a runner's events to the client's log."""
+
+    def __call__(self, name: str, message: str, /, **_: object) -> None:
+        log.log(logging.INFO if name == "scheduled" else logging.DEBUG, "%s", message)
+
+    def warning(self, name: str, message: str, /, **_: object) -> None:
+        if name != "run_failed":  # That has been logged with its traceback.
+            log.warning("%s", message)

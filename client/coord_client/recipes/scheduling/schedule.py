@@ -1,0 +1,121 @@
+"""A cron expression or an interval. Times are seconds since the epoch. No I/O or clock."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import zoneinfo
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, tzinfo
+from typing import Final
+
+from coord.model.errors import BadArgumentsError, ConfigError
+
+INTERVAL_MAX_S: Final = 366 * 86_400
+_UNITS_S: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
+_MACROS: Final = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
+_FORMAT: Final = "MINUTE HOUR DAY MONTH WEEKDAY, optionally preceded by SECOND"
+_ANY_TIME: Final = datetime(2000, 1, 1, tzinfo=UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """The times at which a job is due. Create it with :meth:`parse`."""
+
+    expression: str
+    timezone: str
+    zone: tzinfo
+    after: Callable[[float], Iterator[int]] = field(compare=False, repr=False)
+    """Returns the due times later than its argument, in increasing order."""
+
+    @classmethod
+    def parse(cls, expression: str, timezone: str = "UTC") -> Schedule:
+        """Raises BadArgumentsError, or ConfigError if the extra ``cron`` is needed and missing."""
+        try:
+            zone = UTC if timezone.upper() == "UTC" else zoneinfo.ZoneInfo(timezone)
+        except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+            text = f"timezone {timezone!r} is unknown: use an IANA name such as Europe/Paris"
+            raise BadArgumentsError(text) from None
+        expression = " ".join(expression.split())
+        if not expression.lower().startswith("@every"):
+            return cls(expression, str(zone), zone, _cron_times(expression, zone))
+        # Intervals count from the epoch, so that hosts agree whenever each of them started.
+        step = _interval_s(expression)
+        return cls(
+            f"@every {step}s",
+            str(zone),
+            zone,
+            lambda start: itertools.count((int(start // step) + 1) * step, step),
+        )
+
+    def latest(self, start: float, end: float) -> int | None:
+        """The last due time in (``start``, ``end``]. The cost does not grow with the interval."""
+        span = 1
+        while True:
+            found = None
+            for due in self.after(max(start, end - span)):
+                if due > end:
+                    break
+                found = due
+            if found is not None or end - span <= start:
+                return found
+            span *= 2
+
+    def show(self, time: float) -> str:
+        """Format a time in the schedule's time zone."""
+        return datetime.fromtimestamp(time, self.zone).isoformat(" ", "seconds")
+
+
+def _interval_s(expression: str) -> int:
+    found = re.fullmatch(r"@every ([0-9]{1,9})([smhd])", expression.lower())
+    if found and 1 <= (seconds := int(found[1]) * _UNITS_S[found[2]]) <= INTERVAL_MAX_S:
+        return seconds
+    expected = "a whole number of s, m, h or d from 1s to 366d, as in '@every 90s'"
+    raise BadArgumentsError(f"invalid schedule {expression!r}: expected {expected}")
+
+
+def _cron_times(expression: str, zone: tzinfo) -> Callable[[float], Iterator[int]]:
+    try:
+        from cronsim import CronSim, CronSimError  # noqa: PLC0415
+    except ImportError:
+        raise ConfigError(
+            "a cron expression needs the extra 'cron' (an interval does not); in your coord"
+            " checkout, run: pip install '.[cron]'"
+        ) from None
+    fields = _MACROS.get(expression.lower(), expression).split()
+    invalid = f"invalid schedule {expression!r}"
+    if len(fields) not in {5, 6}:
+        raise BadArgumentsError(f"{invalid}: expected {_FORMAT}, or one of {', '.join(_MACROS)}")
+    # cronsim applies cron's daylight saving rules only to five fields, so the seconds are
+    # added here. They have the syntax and range of minutes.
+    minutes, second = " ".join(fields[-5:]), fields[0] if len(fields) == 6 else "0"
+    try:
+        seconds = sorted(CronSim(f"{second} * * * *", _ANY_TIME).minutes)
+    except (CronSimError, ValueError):
+        raise BadArgumentsError(f"{invalid}: bad second") from None
+    try:
+        _ = next(CronSim(minutes, _ANY_TIME))
+    except (CronSimError, ValueError) as error:
+        raise BadArgumentsError(f"{invalid}: {str(error).lower()}") from None
+    except StopIteration:
+        raise BadArgumentsError(f"{invalid}: no date matches it") from None
+
+    def after(start: float) -> Iterator[int]:
+        for minute in CronSim(minutes, datetime.fromtimestamp(start - 60, zone)):
+            base = int(minute.timestamp())
+            for second in seconds:
+                # Around a clock change, cronsim can repeat a time or return one before the start.
+                if base + second > start:
+                    start = base + second
+                    yield base + second
+
+    return after

@@ -1,0 +1,225 @@
+"""No scheduled run starts twice, the history covers every due time, and a clean end loses none."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import random
+import sys
+
+import pytest
+
+from coord_client import Scheduler, errors, sync
+from tests.client.fake_server import FakeConnection
+from tests.client.helpers import client_of, until
+from tests.client.virtual import fast_in_virtual_time
+
+
+@contextlib.asynccontextmanager
+async def copy_of(cluster, work, *, cancels=True, **options):
+    """A copy of a service. It ends by cancellation, or else with its client's block."""
+    async with client_of(cluster) as client:
+        scheduler = Scheduler(client, "/job", **{"every_s": 1, "keep": 1_000} | options)
+        task = asyncio.create_task(scheduler.run_forever(work))
+        yield client
+        if cancels:
+            task.cancel()
+            await asyncio.wait([task])
+    assert task.cancelled() or task.result() is None
+
+
+async def history(cluster):
+    """The job's entries, which must cover each second once."""
+    async with client_of(cluster) as client:
+        runs = await Scheduler(client, "/job", every_s=1).history()
+    seconds = [run.scheduled + at for run in runs for at in range(run.count)]
+    assert seconds == list(range(seconds[0], (runs[-1].until or runs[-1].scheduled) + 1))
+    return runs
+
+
+@pytest.fixture
+def slow_replies(monkeypatch):
+    """A claim takes long enough for an ending to fall inside it."""
+    deliver, queues = FakeConnection._deliver, {}
+
+    def deliver_late(connection, frame):
+        (queue := queues.setdefault(connection, [])).append(frame)
+        asyncio.get_running_loop().call_later(0.02, lambda: deliver(connection, queue.pop(0)))
+
+    monkeypatch.setattr(FakeConnection, "_deliver", deliver_late)
+
+
+@pytest.mark.usefixtures("slow_replies")
+@pytest.mark.parametrize("ending", ["cancel", "block", "crash"])
+@fast_in_virtual_time
+async def test_three_copies_are_replaced_at_every_phase_of_a_run(cluster, wall_clock, ending):
+    """Each ending comes 20 ms later in the second, from before the claim to after the release."""
+    started, finished, copies, dice = [], [], [], random.Random(0)
+
+    async def work(run):
+        started.append((run.due.timestamp(), run.token))
+        await asyncio.sleep(0.05)
+        finished.append(run.due.timestamp())
+
+    async def add_copy():
+        stack, copy = contextlib.AsyncExitStack(), copy_of(cluster, work, cancels=ending != "block")
+        copies.append((stack, await stack.enter_async_context(copy)))
+
+    for phase in range(15):
+        while len(copies) < 3:
+            await add_copy()
+        await asyncio.sleep(2 - wall_clock() % 1 + phase * 0.02 - 0.01)
+        # All three end at once, because any of them may be the one with the claim.
+        old, copies[:] = copies[:], []
+        if ending == "crash":
+            for _, client in old:
+                expiry = dice.uniform(0.5, 3), cluster.expire_silently, client.session_id
+                asyncio.get_running_loop().call_later(*expiry)
+            await asyncio.gather(*(client.abandon() for _, client in old))
+        await asyncio.gather(add_copy(), *(stack.aclose() for stack, _ in old))
+    await asyncio.sleep(5)
+    await copies[0][0].aclose()
+
+    runs = await history(cluster)
+    times, tokens = map(list, zip(*started, strict=True))
+    assert (times, tokens) == (sorted(set(times)), sorted(set(tokens)))
+    succeeded = [run.scheduled for run in runs if run.status == "succeeded"]
+    assert set(succeeded) <= set(finished) <= set(times) <= {it.scheduled for it in runs if it.host}
+    expected = {"succeeded", "lost", "skipped"} if ending == "crash" else {"succeeded"}
+    assert {run.status for run in runs} == expected
+    assert runs[-1].status == "succeeded"
+
+
+@pytest.mark.usefixtures("wall_clock")
+@pytest.mark.parametrize(
+    "kind", [ValueError, TimeoutError, errors.NoAuthError, asyncio.CancelledError]
+)
+@fast_in_virtual_time
+async def test_a_failure_is_logged_and_recorded(cluster, caplog, kind):
+    """The schedule goes on, even after an error that means something to the scheduler."""
+    failures = [kind("x" * 2_000_000 if kind is ValueError else "x")]
+
+    async def work(_):
+        if failures:
+            raise failures.pop()
+
+    async with copy_of(cluster, work):
+        await asyncio.sleep(2.5)
+    first, second = await history(cluster)
+    assert (first.status, second.status) == ("failed", "succeeded")
+    assert kind.__name__ in first.detail
+    assert [bool(it.exc_info) for it in caplog.records if "failed" in it.message] == [True]
+
+
+@pytest.mark.usefixtures("wall_clock")
+@pytest.mark.parametrize("cause", ["shutdown", "timeout", "expiry"])
+@fast_in_virtual_time
+async def test_a_run_that_is_slow_to_stop_overlaps_no_other(cluster, cause):
+    """Its guard stays valid until it has stopped, unless its session has ended."""
+    steps = []
+
+    async def work(run):
+        steps.append("start")
+        if len(steps) == 1:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            await asyncio.sleep(3)
+            try:
+                await client.transaction().add(run.guard()).commit()
+                steps.append(("written", run.is_held))
+            except errors.TransactionError:
+                steps.append(("fenced", run.is_held))
+
+    async with copy_of(cluster, work, max_runtime_s=1 if cause == "timeout" else None) as client:
+        await until(lambda: steps)
+        if cause == "expiry":
+            cluster.expire(client.session_id)
+        await asyncio.sleep(8)
+    assert steps[1] == ("fenced" if cause == "expiry" else "written", False)
+    statuses = [run.status for run in await history(cluster)]
+    assert statuses[:2] == ["timed_out" if cause == "timeout" else "stopped", "skipped"]
+
+
+@pytest.mark.usefixtures("wall_clock")
+@fast_in_virtual_time
+async def test_a_client_runs_one_scheduler_per_path(cluster):
+    """The second would take the first one's run for an abandoned claim, and delete it."""
+    async with copy_of(cluster, lambda run: run.wait_lost()) as client:
+        await asyncio.sleep(2)
+        with pytest.raises(errors.MisuseError, match="already runs a schedule at /job"):
+            await Scheduler(client, "/job", every_s=1).run_forever(lambda run: run.wait_lost())
+
+
+@pytest.mark.usefixtures("wall_clock")
+@fast_in_virtual_time
+async def test_only_expressions_need_the_extra(cluster, monkeypatch):
+    """An interval works without it and counts from the epoch. The virtual clock starts at 1,000."""
+    monkeypatch.setitem(sys.modules, "cronsim", None)
+    async with copy_of(cluster, lambda _: asyncio.sleep(0), every_s=90) as client:
+        await asyncio.sleep(200)
+        runs = await Scheduler(client, "/job", every_s=90).history()
+        assert [run.scheduled for run in runs] == [1_080, 1_170]
+        with pytest.raises(errors.ConfigError, match="extra 'cron'"):
+            Scheduler(client, "/job", cron="@daily")
+
+
+@pytest.mark.usefixtures("wall_clock")
+@pytest.mark.parametrize("after_s", [0.5, 1.5], ids=["idle", "active"])
+@pytest.mark.parametrize("is_outage", [False, True])
+@fast_in_virtual_time
+async def test_it_ends_with_its_client(cluster, after_s, is_outage):
+    """Neither an explicit close nor a shutdown without a cluster leaves a task behind."""
+    async with copy_of(cluster, lambda _: asyncio.Event().wait(), cancels=False) as client:
+        await asyncio.sleep(after_s)
+        if is_outage:
+            for host in cluster.connect_string.split(","):
+                cluster.kill(host)
+            await asyncio.sleep(1)
+        else:
+            await client.close()
+            await asyncio.sleep(1)  # An explicit close does not wait for work.
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        *(("every_s", value) for value in (None, 0, 0.5, "1")),
+        *(("cron", "@daily"), ("timezone", "Mars"), ("timezone", 1), ("identity", ""), ("keep", 0)),
+        *(("max_delay_s", 0), ("max_runtime_s", "1"), ("drain_s", float("nan"))),
+    ],
+)
+@fast_in_virtual_time
+async def test_bad_options(cluster, name, value):
+    """The error comes at once and names the option."""
+    with pytest.raises(errors.BadArgumentsError, match=name):
+        Scheduler(client_of(cluster), "/job", **{"every_s": 1, name: value})
+
+
+def test_both_clients_take_the_same_options():
+    """The blocking client repeats the defaults."""
+    ours, theirs = (
+        inspect.signature(it).parameters for it in (Scheduler, sync.SyncClient.scheduler)
+    )
+    assert list(ours.values())[1:] == list(theirs.values())[1:]
+
+
+def test_blocking_function(coord_cluster):
+    """``sys.exit`` ends only its run, and ``cancel`` lets the active run finish."""
+    seen = []
+
+    def work(run):
+        seen.append(run.due.timestamp())
+        if len(seen) == 1:
+            sys.exit(3)
+        scheduler.cancel()
+        assert not run.wait_lost(timeout_s=0.1)
+        client.transaction().add(run.guard()).commit()
+
+    with sync.connect(coord_cluster.hosts) as client:
+        scheduler = client.scheduler("/job", cron="* * * * * *", identity="me", drain_s=60)
+        assert scheduler.history() == []
+        scheduler.run_forever(work)
+        runs = [(it.scheduled, it.status) for it in scheduler.history() if it.host == "me"]
+    assert runs == list(zip(seen, ["failed", "succeeded"], strict=True))
