@@ -161,7 +161,7 @@ class Reader:
             await self.request(command, shown.strip())
         else:
             process = self.start(command)
-            if command.startswith(("coord", "django-admin", "pytest")):
+            if re.match(r"coord(?! elect .*--again)|django-admin|pytest", command):
                 await self.wait_success(process)
             await self.wait_printed(shown)
 
