@@ -175,7 +175,7 @@ def native_of(scene, op):
         "path": WRITTEN if op in native_requests.WRITES else PATHS,
         **dict.fromkeys(("watch", "with_values", "recursive"), BOTH),
         **dict.fromkeys(("level", "mode"), (0, 1, 2)),
-        **dict.fromkeys(("token", "watch_id", "last_revision", "timeout_ms"), (1,)),
+        **dict.fromkeys(("token", "watch_id", "last_revision", "timeout_ms", "takeover_ms"), (1,)),
         "after": ("", "a"),
         "limit": (0, 1),
         "revision": (0, scene.middle),
