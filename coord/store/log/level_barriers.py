@@ -21,6 +21,7 @@ _BARRIERS: Final = {
     if (barrier := commands.level_barrier(level))
 }
 """Maps each command that raises the feature level to the barrier that must precede it."""
+_RAISE_BYTES_MAX: Final = commands.STAMP.size + max(map(len, _BARRIERS))
 
 
 def lacks_barrier(log: RaftLog, first: int, last: int) -> bool:
@@ -29,7 +30,10 @@ def lacks_barrier(log: RaftLog, first: int, last: int) -> bool:
     previous = b""
     while first <= last:
         for entries in log.slices(Index(first), Index(last), MIB):
-            for payload in entries.payloads:
+            # Every start searches the log after the newest snapshot. Most batches have no entry as
+            # short as a raise, and then only their last one matters, as a possible barrier.
+            may_raise = min(map(len, entries.payloads)) <= _RAISE_BYTES_MAX
+            for payload in entries.payloads if may_raise else entries.payloads[-1:]:
                 command = payload[commands.STAMP.size :]
                 if command in _BARRIERS and previous != _BARRIERS[command]:
                     return True

@@ -7,13 +7,23 @@ from the records' existing checksums.
 
 from __future__ import annotations
 
+import struct
 from typing import Final
+from zlib import crc32
 
 from coord.store.engine.kv import Environment, ReadTxn
-from coord.store.tables.schema import DIGESTED, missing, open_tables, verify
+from coord.store.tables.schema import (
+    COPIED_BYTES_MAX,
+    CRC_BYTES,
+    DIGESTED,
+    missing,
+    open_tables,
+    verify,
+)
 
 MASK: Final = 2**64 - 1
 FACTOR: Final = 0x9E3779B97F4A7C15
+_unpack_crc: Final = struct.Struct(">I").unpack_from
 
 
 def mix64(crc: int) -> int:
@@ -52,8 +62,15 @@ def digest_of(env: Environment, txn: ReadTxn) -> tuple[int, int]:
     for name in DIGESTED:
         table = getattr(tables, name)
         for key, record in txn.scan(table, b""):
-            digest += mix64(verify(name, key, record))
-            size += len(key) + len(record)
+            # Startup spends most of its time here, so ``mix64`` and the usual case of ``verify``
+            # are inlined.
+            length = len(record)
+            is_short = CRC_BYTES <= length < COPIED_BYTES_MAX
+            crc = crc32(record[CRC_BYTES:], crc32(key)) if is_short else 0
+            if not is_short or crc != _unpack_crc(record)[0]:
+                crc = verify(name, key, record)
+            digest += (crc + FACTOR) * crc
+            size += len(key) + length
             if get(key, None, table) != record:
                 raise missing(name, key, "returned by a scan of the file")
     return digest & MASK, size

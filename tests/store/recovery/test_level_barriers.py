@@ -64,6 +64,20 @@ def test_a_raise_without_a_barrier_is_followed_by_one_snapshot(level, has_barrie
     store.close(clean=True)
 
 
+@pytest.mark.parametrize("split", [1, 2, 3])
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_barrier_must_directly_precede_the_raise_in_any_batches(level, order, split):
+    """The search skips most batches of long entries."""
+    store = bootstrapped(SimMachine())
+    other = commands.count_subtree("/zookeeper/quota/a/zookeeper_stats")
+    before = [other, commands.level_barrier(level)][::order]
+    entries = [*before, commands.raise_feature_level(level), other]
+    _apply(store, *entries[:split])
+    _apply(store, *entries[split:])
+    assert store.snapshots.should_take() is (order == -1)
+    store.close(clean=True)
+
+
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_a_tree_that_an_older_release_applied_is_rebuilt_once(level, has_snapshot, monkeypatch):
