@@ -44,6 +44,18 @@ def limit_to_bytes(entries: LogSlice, max_bytes: int) -> LogSlice:
     return LogSlice(entries.first, entries.term, entries.kind, entries.payloads[:count])
 
 
+def split_by_bytes(entries: LogSlice, max_bytes: int) -> list[LogSlice]:
+    """Divide a slice into pieces with at most ``max_bytes`` of payload, but at least one entry."""
+    offsets = [0, *accumulate(map(len, entries.payloads))]
+    pieces: list[LogSlice] = []
+    first, start = entries.first, 0
+    while start < len(entries.payloads):
+        stop = max(start + 1, bisect_right(offsets, offsets[start] + max_bytes) - 1)
+        pieces.append(sub_slice(entries, Index(first + start), Index(first + stop - 1)))
+        start = stop
+    return pieces
+
+
 def joins(entries: LogSlice, other: LogSlice) -> bool:
     """Whether ``other``, which follows ``entries``, can be merged with it into one slice."""
     return other.term == entries.term and other.kind is entries.kind is EntryKind.NORMAL

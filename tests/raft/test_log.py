@@ -20,7 +20,7 @@ from coord.raft import (
     Term,
 )
 from coord.raft.log import HANDED_OUT_MAX, RaftLog
-from coord.raft.unstable import Tail, joined, limit_to_bytes, sub_slice
+from coord.raft.unstable import Tail, joined, limit_to_bytes, split_by_bytes, sub_slice
 from tests.raft.lab import make_slice
 from tests.raft.memory_storage import MemoryStorage
 
@@ -171,6 +171,11 @@ def test_limiting_keeps_at_least_one_entry() -> None:
     assert limit_to_bytes(whole, 3).payloads == [b"xxxx"]
     assert limit_to_bytes(whole, 5).payloads == [b"xxxx", b"y"]
     assert limit_to_bytes(whole, 6) is whole
+    for max_bytes in range(8):
+        pieces = split_by_bytes(whole, max_bytes)
+        assert joined(pieces) == whole
+        for piece in pieces:
+            assert piece == limit_to_bytes(sub_slice(whole, piece.first, whole.last), max_bytes)
 
 
 def test_sub_slices_are_made_without_copying_the_whole() -> None:

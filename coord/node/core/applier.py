@@ -17,7 +17,7 @@ from coord.model.errors import (
 from coord.model.limits import KIB
 from coord.node.scheduler import Job, Priority
 from coord.raft import Index, LogSlice
-from coord.raft.unstable import limit_to_bytes, payload_bytes
+from coord.raft.unstable import payload_bytes, split_by_bytes
 from coord.store.apply.state_machine import split_batch
 
 if TYPE_CHECKING:
@@ -290,10 +290,10 @@ class Applier:
             count += len(slice_.payloads)
         del self._committed[: len(taken)]
         if room < 0 and len(taken) == 1:
-            whole = taken[0]
-            head = taken[0] = limit_to_bytes(whole, APPLY_BYTES_MAX)
-            if head.last < whole.last:
-                self._committed.insert(0, _after(whole, head.last))
+            # Split all of it now, or a replay would measure the remainder again for every batch.
+            pieces = split_by_bytes(taken[0], APPLY_BYTES_MAX)
+            taken = pieces[:1]
+            self._committed[:0] = pieces[1:]
         taken, rest = split_batch(taken)
         self._committed[:0] = rest
         return taken
