@@ -7,6 +7,7 @@ child process. The two newest snapshots are kept, along with any that is being s
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,6 +34,14 @@ from coord.store.recovery.tree_recovery import TreeRecovery
 RETRY_CHECKS: Final = 30
 """While disk space is short, a failed snapshot is retried after this many ``should_take`` calls."""
 KEPT: Final = 2
+_QUIET_CHECKS: Final = 30
+_QUIET_BYTES_PER_CHECK: Final = 128 << 10
+"""A server is quiet if it has applied less log than this per ``should_take`` call, averaged over
+_QUIET_CHECKS calls. That is several hundred small writes a second."""
+_QUIET_CHECKS_PER_EIGHTH: Final = 10
+"""All members become quiet together, so ``delay_eighths`` also lengthens that period."""
+_QUIET_TREE_DIVISOR: Final = 8
+"""Replaying a log of an eighth of the tree's size takes about as much CPU time as a snapshot."""
 _CHECKSUM_BYTES: Final = 32
 
 OnTaken = Callable[[SnapshotMeta | BaseException], None]
@@ -44,7 +53,8 @@ class SnapshotPolicy:
     """When to take a snapshot, and how much of the log to keep."""
 
     log_bytes_min: int = SNAPSHOT_LOG_BYTES_MIN
-    """A snapshot is due when the log has grown by more than both this and the tree's size."""
+    """A snapshot is due when the log has grown by more than both this and the tree's size. On a
+    quiet server, a fraction of the tree's size is enough."""
     log_entries_kept: int = LOG_ENTRIES_KEPT_MIN
     """A follower this many entries behind still catches up from the log."""
     log_bytes_kept_max: int = LOG_BYTES_KEPT_MAX
@@ -79,6 +89,9 @@ class SnapshotStore:
         self._retry_at_bytes = 0
         self._checks_to_retry = 0
         self._tree_bytes = 0
+        self._quiet_checks = _QUIET_CHECKS + _QUIET_CHECKS_PER_EIGHTH * max(0, policy.delay_eighths)
+        self._applied_bytes: deque[int] = deque(maxlen=self._quiet_checks + 1)
+        """The running total of applied log bytes at each recent ``should_take`` call."""
         self._sent: set[bytes] = set()
         """Checksums of the snapshots that were read for sending since the last ``_prune``."""
         self._sent_before: set[bytes] = set()
@@ -121,7 +134,7 @@ class SnapshotStore:
     # --- taking ---------------------------------------------------------------------------------
 
     def should_take(self) -> bool:
-        """Whether a snapshot is due.
+        """Whether a snapshot is due. Call this once a second.
 
         It is due if the log has grown by more than the policy's threshold or a quarter of the spare
         disk space. It is also due if space is short and a new snapshot would be much smaller than
@@ -129,6 +142,8 @@ class SnapshotStore:
         the next attempt.
         """
         grown, space = self._log.log_bytes(), self._space
+        unapplied = self._log.bytes_after(Index(self._recovery.machine.applied_index))
+        self._applied_bytes.append(self._log.written_bytes() - unapplied)
         self._note_level()
         if self._retry_at_bytes and space.disk_is_short:
             # Writes are refused, so the log will not grow to the retry threshold, yet a snapshot
@@ -147,10 +162,21 @@ class SnapshotStore:
             newest, tree = self._sizes()
             if newest > tree + least:
                 return True
-        if grown <= self._policy.log_bytes_min:
+        # A snapshot covers only applied entries. If the others counted, a server that replays its
+        # log would take one snapshot after another while its tree is still small.
+        return self._is_worth_a_snapshot(grown - unapplied)
+
+    def _is_worth_a_snapshot(self, log_bytes: int) -> bool:
+        """Snapshots slow a busy server down. A quiet one takes them sooner, so that it has less log
+        to replay after a power loss."""
+        if log_bytes <= self._policy.log_bytes_min:
             return False
-        wanted = max(self._policy.log_bytes_min, self._recovery.env.used_bytes())
-        return grown > wanted + wanted * self._policy.delay_eighths // 8
+        applied, checks = self._applied_bytes, self._quiet_checks
+        tree_bytes = self._recovery.env.used_bytes()
+        if len(applied) > checks and applied[-1] - applied[0] < checks * _QUIET_BYTES_PER_CHECK:
+            tree_bytes //= _QUIET_TREE_DIVISOR
+        wanted = max(self._policy.log_bytes_min, tree_bytes)
+        return log_bytes > wanted + wanted * self._policy.delay_eighths // 8
 
     def _newest_index(self) -> int:
         return self._kept[0].index if self._kept else 0

@@ -34,10 +34,12 @@ from tests.store.store_fixtures import (
     Machine,
     SimMachine,
     bootstrapped,
+    catch_up,
     grow,
     settle,
     state_of,
     take,
+    write,
 )
 
 METADATA = TreeMetadata(1, b"cluster", 1, Index(7), Term(2), MEMBERS, 0xABCDEF)
@@ -232,6 +234,42 @@ def test_members_wait_for_each_other(tmp_path: Path) -> None:
         store.close(clean=True)
 
     assert due_at[1] == pytest.approx(due_at[0] * 1.5, rel=0.1)
+
+
+@pytest.mark.uncompiled
+def test_entries_make_a_snapshot_due_only_once_applied(machine: Machine) -> None:
+    """A server that replayed its log took one snapshot after another of its half-built tree."""
+    store = bootstrapped(machine)
+    write(store, 500)
+    machine.lose_power(store)
+    store = machine.open()
+    pretend_tree_of(store, 1)
+    assert not any(store.snapshots.should_take() for _ in range(100))
+    catch_up(store)
+    assert store.snapshots.should_take()
+    store.close(clean=True)
+
+
+@pytest.mark.uncompiled
+def test_quiet_members_take_an_early_snapshot_in_turns(tmp_path: Path, monkeypatch) -> None:
+    """A growing tree stays ahead of its log, so a power loss used to replay every create."""
+    monkeypatch.setattr("coord.store.recovery.snapshot_store._QUIET_BYTES_PER_CHECK", 1_000)
+    waits = []
+    for eighths in (0, 1):
+        options = replace(OPTIONS, snapshots=replace(POLICY, delay_eighths=eighths))
+        store = bootstrapped(DirectoryMachine(tmp_path / f"{eighths}", options))
+        tree_bytes = pretend_tree_of(store, 1)
+        due = []
+        for writes in [20] * 60 + [1] * 60:
+            grow(store, writes)
+            tree_bytes[0] = 3 * store.log.log_bytes()
+            due.append(store.snapshots.should_take())
+        waits.append(due.index(True) - 60)
+        tree_bytes[0] *= 10
+        assert not store.snapshots.should_take()
+        store.close(clean=True)
+
+    assert 0 < waits[0] < waits[1]
 
 
 def test_a_copy_that_cannot_be_written_ends(tmp_path: Path) -> None:
