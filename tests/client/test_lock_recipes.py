@@ -29,6 +29,7 @@ from coord_client import (
     errors,
     sync,
 )
+from coord_client.background import Background
 from coord_client.session import Session
 
 
@@ -74,6 +75,31 @@ async def test_a_free_lock_takes_one_request_and_its_release_one(client, monkeyp
     async with Lock(client, "/a"):
         assert sent == [rq.Multi]
     assert sent == [rq.Multi, rq.Multi]
+
+
+def test_a_blocking_free_lock_takes_two_requests_and_two_thread_calls(coord_cluster, monkeypatch):
+    """Creating the lock object adds none."""
+    monkeypatch.setattr("coord_client.recipes.hold.WATCH_AFTER_S", 60)
+    steps, send, switch = [], Session.submit, Background.submit
+
+    def record_request(session, operation, **options):
+        steps.append(type(operation.request))
+        send(session, operation, **options)
+
+    def record_switch(background, step):
+        steps.append("switch")
+        return switch(background, step)
+
+    with sync.connect(coord_cluster.hosts) as client:
+        known = client.lock("/a")
+        known.acquire().release()
+        monkeypatch.setattr(Session, "submit", record_request)
+        monkeypatch.setattr(Background, "submit", record_switch)
+        for lock in (known, client.lock("/a")):
+            with lock:
+                assert steps == ["switch", rq.Multi]
+            assert steps == ["switch", rq.Multi] * 2
+            steps.clear()
 
 
 async def test_a_waiter_that_gives_up_lets_nobody_overtake(client):
