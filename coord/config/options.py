@@ -454,7 +454,7 @@ _ALL: Final = (
         "storage.snapshot_log_bytes",
         _size(64 * KIB, 64 * GIB),
         limits.SNAPSHOT_LOG_BYTES_MIN,
-        "Minimum amount of log written between snapshots.",
+        "Minimum log growth between snapshots. A large tree raises it, and a small disk lowers it.",
         parsers.show_bytes,
     ),
     Option(

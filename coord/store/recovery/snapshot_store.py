@@ -136,10 +136,10 @@ class SnapshotStore:
     def should_take(self) -> bool:
         """Whether a snapshot is due. Call this once a second.
 
-        It is due if the log has grown by more than the policy's threshold or a quarter of the spare
-        disk space. It is also due if space is short and a new snapshot would be much smaller than
-        the newest, or if ``_note_level`` has asked for one. After a failure, ``_put_off`` delays
-        the next attempt.
+        It is due if the applied log has grown by more than the policy's threshold or a quarter of
+        the spare disk space. It is also due if space is short and a new snapshot would be much
+        smaller than the newest, or if ``_note_level`` has asked for one. After a failure,
+        ``_put_off`` delays the next attempt.
         """
         grown, space = self._log.log_bytes(), self._space
         unapplied = self._log.bytes_after(Index(self._recovery.machine.applied_index))
@@ -155,16 +155,16 @@ class SnapshotStore:
             return False
         if self._needed_at > self._newest_index():
             return True
-        least = space.worth_a_snapshot_bytes
-        if grown > max(least, space.headroom_bytes // 4):
+        # A snapshot covers only applied entries. If the others counted, a server that replays its
+        # log would take one snapshot after another while its tree is still small.
+        covered, least = grown - unapplied, space.worth_a_snapshot_bytes
+        if covered > max(least, space.headroom_bytes // 4):
             return True
         if space.disk_is_short:
             newest, tree = self._sizes()
             if newest > tree + least:
                 return True
-        # A snapshot covers only applied entries. If the others counted, a server that replays its
-        # log would take one snapshot after another while its tree is still small.
-        return self._is_worth_a_snapshot(grown - unapplied)
+        return self._is_worth_a_snapshot(covered)
 
     def _is_worth_a_snapshot(self, log_bytes: int) -> bool:
         """Snapshots slow a busy server down. A quiet one takes them sooner, so that it has less log

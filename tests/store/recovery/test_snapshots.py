@@ -237,13 +237,16 @@ def test_members_wait_for_each_other(tmp_path: Path) -> None:
 
 
 @pytest.mark.uncompiled
-def test_entries_make_a_snapshot_due_only_once_applied(machine: Machine) -> None:
+@pytest.mark.parametrize("is_disk_small", [False, True])
+def test_entries_make_a_snapshot_due_only_once_applied(machine: Machine, is_disk_small) -> None:
     """A server that replayed its log took one snapshot after another of its half-built tree."""
     store = bootstrapped(machine)
     write(store, 500)
     machine.lose_power(store)
     store = machine.open()
-    pretend_tree_of(store, 1)
+    pretend_tree_of(store, 1 << 30 if is_disk_small else 1)
+    if is_disk_small:
+        store.space.headroom_bytes = store.space.worth_a_snapshot_bytes = POLICY.log_bytes_min
     assert not any(store.snapshots.should_take() for _ in range(100))
     catch_up(store)
     assert store.snapshots.should_take()
