@@ -473,6 +473,7 @@ class SnapshotStore:
 
     def installed(self) -> None:
         """End an installation that has replaced the tree."""
+        self._retry_at_bytes = 0
         self._prune()
         self._finish()
 

@@ -140,6 +140,28 @@ def test_install_replaces_log_and_tree(kind: Kind) -> None:
     store.close(clean=True)
 
 
+def test_an_installation_ends_the_delay_after_a_failed_snapshot(tmp_path, monkeypatch) -> None:
+    """The delay is a size of the old log, which the new log may take long to reach."""
+    kind = Kind("directory", tmp_path)
+    leader, (machine, store) = Leader(kind), follower(kind)
+
+    def fail(_: Path) -> None:
+        raise StorageError("cannot be checked")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("tests.store.store_fixtures.verify", fail)
+        store.snapshots.take(lambda _outcome: None)
+        settle(machine, store)
+    assert store.snapshots.newest() is None
+    leader.send(store)
+    assert install(machine, store, leader.meta) is None
+    write(store, 5, term=2)
+    catch_up(store)
+    store.space.headroom_bytes = store.space.worth_a_snapshot_bytes = 0
+    assert store.snapshots.should_take()
+    store.close(clean=True)
+
+
 def test_the_old_tree_is_open_until_told_and_gone_afterwards(tmp_path: Path) -> None:
     """Readers of the old tree work until the node has been told; then its files go."""
     kind = Kind("directory", tmp_path)
