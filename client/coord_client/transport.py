@@ -158,20 +158,43 @@ async def _wait_handshake_turn() -> None:
 async def _open(address: str, port: int, protocol: asyncio.Protocol) -> None:
     """Connect ``protocol`` to an IP address or, if ``port`` is 0, to a Unix socket."""
     loop = asyncio.get_running_loop()
+    is_standard = isinstance(loop, asyncio.BaseEventLoop)
+    target: str | tuple[object, ...] = address
     if port:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         sock = private_socket(family, socket.IPPROTO_TCP)  # asyncio then sets TCP_NODELAY.
+        # The loop of Windows takes every pair for an IPv4 address.
+        target = (address, port, 0, 0) if ":" in address else (address, port)
     elif sys.platform == "win32":
         raise OSError("Unix sockets are not supported on this platform")
     else:
         sock = private_socket(socket.AF_UNIX)
     try:
-        await loop.sock_connect(sock, (address, port) if port else address)
+        await (loop.sock_connect if is_standard else _connect_without_lookup)(sock, target)
     except BaseException:
         sock.close()
         raise
     create = loop.create_connection if port else loop.create_unix_connection
-    await create(lambda: protocol, sock=sock)
+    try:
+        await create(lambda: protocol, sock=sock)
+    except BaseException:
+        if not is_standard:
+            sock.detach()  # uvloop closes the descriptor, but older versions leave it in ``sock``.
+        raise
+
+
+async def _connect_without_lookup(sock: socket.socket, target: str | tuple[object, ...]) -> None:
+    """uvloop's ``sock_connect`` resolves even an IP address, on threads that DNS can hold up."""
+    loop, is_writable = asyncio.get_running_loop(), asyncio.Event()
+    with contextlib.suppress(BlockingIOError):
+        sock.connect(target)
+    loop.add_writer(sock, is_writable.set)
+    try:
+        await is_writable.wait()
+    finally:
+        loop.remove_writer(sock)
+    if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        raise OSError(code, os.strerror(code))
 
 
 class TcpDialer:
