@@ -184,7 +184,7 @@ async def _open(address: str, port: int, protocol: asyncio.Protocol) -> None:
 
 
 async def _connect_without_lookup(sock: socket.socket, target: str | tuple[object, ...]) -> None:
-    """uvloop's ``sock_connect`` resolves even an IP address, on threads that DNS can hold up."""
+    """On uvloop, ``sock_connect`` resolves even an IP address, on threads that DNS can block."""
     loop, is_writable = asyncio.get_running_loop(), asyncio.Event()
     with contextlib.suppress(BlockingIOError):
         sock.connect(target)
