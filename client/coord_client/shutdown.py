@@ -27,6 +27,7 @@ from coord_client.processes import (
     is_signalled,
     other_threads,
 )
+from coord_client.threads import green_library
 from coord_client.work import signal_check
 
 T = TypeVar("T")
@@ -132,6 +133,11 @@ def _exit(status: int) -> None:
         if status:
             atexit.register(_replace_status, status)
         _release_threads()
+        return
+    if (library := green_library()) and threading.current_thread().name.startswith("coord-"):
+        # The handler runs in the current greenlet, and a recipe's thread would swallow the exit.
+        # A plain greenlet passes it to the main one.
+        sys.modules[library].spawn(sys.exit, status)
     else:
         raise SystemExit(status)
 

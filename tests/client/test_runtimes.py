@@ -48,6 +48,11 @@ def test_greenlets(library, patched, cluster, tmp_path):
     run("greenlets", cluster, tmp_path, library, patched)
 
 
+def test_sigterm_in_the_greenlet_of_a_run(cluster, tmp_path):
+    """The signal used to end only that run, which counted as a success, and the program went on."""
+    run("green_sigterm", cluster, tmp_path)
+
+
 @needs_fork
 def test_forks(cluster, tmp_path):
     """Each child gets its own session, and cannot use or disturb its parent's."""
