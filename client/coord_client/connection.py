@@ -471,7 +471,7 @@ class Connector:
         session = self._session
         if session.attaches != self._attaches:
             self._attaches = session.attaches
-            log.info("session %d connected to %s", session.session_id, self.host)
+            log.info("session %#x connected to %s", session.session_id, self.host)
             self._end_outage(self._clock_ms())
             self._watch(self._link if session.takeover_ms else None)
             self._warn_if_takeover_ignored()

@@ -788,7 +788,7 @@ class SyncClient:
         path: str,
         *,
         cron: str | None = None,
-        every_s: int | None = None,
+        every_s: float | None = None,
         timezone: str = "UTC",
         identity: str | None = None,
         allow_overlap: bool = False,

@@ -53,6 +53,9 @@ def test_clock_changes(expression, start, expected):
     ("expression", "zone", "message"),
     [
         ("* * *", "UTC", "expected MINUTE"),
+        ("CRON_TZ=Etc/UTC 0 * * * *", "UTC", "timezone option"),
+        ("0 9 * * sat-sun", "UTC", "must ascend"),
+        ("30 3 * * * root", "UTC", "without a user name"),
         ("@every 0s", "UTC", "from 1s to 366d"),
         ("@every 1.5s", "UTC", "a whole number"),
         ("@reboot", "UTC", "expected MINUTE"),

@@ -156,7 +156,7 @@ async def test_a_client_runs_one_scheduler_per_path(cluster):
 async def test_only_expressions_need_the_extra(cluster, monkeypatch):
     """An interval works without it and counts from the epoch. The virtual clock starts at 1,000."""
     monkeypatch.setitem(sys.modules, "cronsim", None)
-    async with copy_of(cluster, lambda _: asyncio.sleep(0), every_s=90) as client:
+    async with copy_of(cluster, lambda _: asyncio.sleep(0), every_s=90.0) as client:
         await asyncio.sleep(200)
         runs = await Scheduler(client, "/job", every_s=90).history()
         assert [run.scheduled for run in runs] == [1_080, 1_170]

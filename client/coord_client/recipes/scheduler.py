@@ -50,7 +50,7 @@ class Scheduler:
         path: str,
         *,
         cron: str | None = None,
-        every_s: int | None = None,
+        every_s: float | None = None,
         timezone: str = "UTC",
         identity: str | None = None,
         allow_overlap: bool = False,
@@ -74,6 +74,8 @@ class Scheduler:
             raise BadArgumentsError("path must not be /: use a znode such as /cron/report")
         if (cron is None) == (every_s is None):
             raise BadArgumentsError("give either cron or every_s")
+        if isinstance(every_s, float) and every_s.is_integer():  # From a timedelta, for example.
+            every_s = int(every_s)
         if cron is None:
             cron = f"@every {checked_int('every_s', every_s, 1, INTERVAL_MAX_S)}s"
         if identity is None:

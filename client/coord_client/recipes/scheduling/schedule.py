@@ -24,6 +24,10 @@ _MACROS: Final = {
     "@hourly": "0 * * * *",
 }
 _FORMAT: Final = "MINUTE HOUR DAY MONTH WEEKDAY, optionally preceded by SECOND"
+_SYNTAX: Final = (
+    f"expected {_FORMAT}, without a user name or '?'; weekdays are 0-7 or SUN-SAT, and a range"
+    " must ascend, as in 6-7"
+)
 _ANY_TIME: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
 
@@ -93,19 +97,22 @@ def _cron_times(expression: str, zone: tzinfo) -> Callable[[float], Iterator[int
         ) from None
     fields = _MACROS.get(expression.lower(), expression).split()
     invalid = f"invalid schedule {expression!r}"
+    if expression.startswith(("TZ=", "CRON_TZ=")):
+        raise BadArgumentsError(f"{invalid}: give the zone in the timezone option instead")
     if len(fields) not in {5, 6}:
-        raise BadArgumentsError(f"{invalid}: expected {_FORMAT}, or one of {', '.join(_MACROS)}")
+        macros = ", ".join([*_MACROS, "'@every 90s'"])
+        raise BadArgumentsError(f"{invalid}: expected {_FORMAT}, or one of {macros}")
     # cronsim applies cron's daylight saving rules only to five fields, so the seconds are
     # added here. They have the syntax and range of minutes.
     minutes, second = " ".join(fields[-5:]), fields[0] if len(fields) == 6 else "0"
     try:
         seconds = sorted(CronSim(f"{second} * * * *", _ANY_TIME).minutes)
     except (CronSimError, ValueError):
-        raise BadArgumentsError(f"{invalid}: bad second") from None
+        raise BadArgumentsError(f"{invalid}: bad second; {_SYNTAX}") from None
     try:
         _ = next(CronSim(minutes, _ANY_TIME))
     except (CronSimError, ValueError) as error:
-        raise BadArgumentsError(f"{invalid}: {str(error).lower()}") from None
+        raise BadArgumentsError(f"{invalid}: {str(error).lower()}; {_SYNTAX}") from None
     except StopIteration:
         raise BadArgumentsError(f"{invalid}: no date matches it") from None
 
