@@ -127,6 +127,13 @@ class Sources:
         """Whether changes of anything that the template read are not being received."""
         return any(watch.is_stale for watch in self._watches.values())
 
+    def lacks_health_of(self, instance: Instance) -> bool:
+        """Whether the template reads this instance's service, which has no verdict on it yet."""
+        state = self._states.get(instance.service)
+        return state is not None and not any(
+            each.id == instance.id and (each.healthy or each.failure) for each in state.instances
+        )
+
     def metrics(self) -> list[Metric]:
         """The instances of each service, as far as the template selects them."""
         available: dict[str, set[str]] = {}

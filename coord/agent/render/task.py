@@ -12,7 +12,7 @@ import json
 import os
 import time
 import weakref
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -23,7 +23,7 @@ from coord.agent.render.template import Template
 from coord.agent.shell import RETRY_S, Failure, failure_of
 from coord.agent.tasks import Metric, Report, Status, retained_note
 from coord.model.errors import BadArgumentsError, ConfigError, CoordError, StorageError
-from coord.model.instances import SERVICES_ROOT
+from coord.model.instances import SERVICES_ROOT, Instance
 from coord_client import Client
 from coord_client.discovery.retention import RETAIN_S
 from coord_client.files import Owner
@@ -32,6 +32,8 @@ FIRST_RETRY_S: Final = 0.25
 REJECTED_RETRY_S: Final = 60.0
 """A check may fail for a reason outside the file, such as a missing certificate."""
 COALESCE_PERIODS_MAX: Final = 4
+OWN_INSTANCES_WAIT_S: Final = 3.0
+"""Outlasts the default ``rise``. A check that hangs must not keep the other instances out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +59,8 @@ class RenderSettings:
     owner: Owner | None = None
     in_place: bool = False
     backup: bool = False
+    own_instances: tuple[Instance, ...] = field(default=(), compare=False)
+    """What the same agent registers below ``root``. Only the first rendering uses it."""
 
     def __post_init__(self) -> None:
         if not self.dest.parent.is_dir():
@@ -107,6 +111,7 @@ class _Renderer:
         self._saved = b"{}"
         self._rendered_at: float | None = None
         self._is_due = True
+        self._awaited = settings.own_instances
         self.is_updating = False
         self.new: bytes | None = None
         """A rendering that differs from the file and has yet to be written."""
@@ -239,7 +244,7 @@ class _Renderer:
         self._sources.changed.clear()
         try:
             self._file.prepare()
-            data = await self._sources.render()
+            data = await self._render_with_own_instances()
             state = json.dumps(self._sources.dump()).encode()
             if state != self._saved:
                 await write(self._state, state)
@@ -250,6 +255,20 @@ class _Renderer:
                 self.new = data
         except (CoordError, OSError) as error:
             self._fail(error)
+
+    async def _render_with_own_instances(self) -> bytes:
+        """An agent that starts would otherwise remove the servers that it is about to register."""
+        data = await self._sources.render()
+        deadline = asyncio.get_running_loop().time() + OWN_INSTANCES_WAIT_S
+        while any(map(self._sources.lacks_health_of, self._awaited)):
+            if (left_s := deadline - asyncio.get_running_loop().time()) <= 0:
+                break
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(left_s):
+                    await self._sources.changed.wait()
+            data = await self._sources.render()
+        self._awaited = ()
+        return data
 
     @staticmethod
     async def write_together(renderers: list[_Renderer]) -> None:

@@ -8,6 +8,7 @@ import importlib
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -24,6 +25,8 @@ from coord_client.hosts import join_hosts, parse_connect_string
 if TYPE_CHECKING:
     from coord.agent.cron.task import CronSettings
     from coord.agent.dns.task import DnsSettings
+    from coord.agent.register import RegisterSettings
+    from coord.agent.render.task import RenderSettings
     from coord.agent.vip.settings import VipSettings
 
 KINDS: Final = {
@@ -113,7 +116,18 @@ def _tasks(document: Document) -> list[NamedTask]:
         if index == len(tasks):
             tasks.append(NamedTask(f"{name} #{uses[name]}" if is_taken else name, task))
         owners |= dict.fromkeys(claims, index)
-    return tasks
+    return [_with_own_instances(each, tasks) for each in tasks]
+
+
+def _with_own_instances(named: NamedTask, tasks: Sequence[NamedTask]) -> NamedTask:
+    """Tell a render task what the other tasks register."""
+    if not named.name.startswith("render "):
+        return named
+    render = cast("RenderSettings", named.task.settings)
+    found = [each.task.settings for each in tasks if each.name.startswith("register ")]
+    own = [it.instance for it in cast("list[RegisterSettings]", found) if it.root == render.root]
+    settings = replace(render, own_instances=tuple(own)) if own else render
+    return NamedTask(named.name, replace(named.task, settings=settings))
 
 
 def _exclusive_claims(kind: str, task: Task) -> frozenset[str]:

@@ -9,6 +9,10 @@ import socket
 import pytest
 
 from coord.agent import addresses
+from coord.agent.render import task
+from coord.agent.supervisor import Supervisor
+from coord.agent.tasks import Report
+from coord.cli.agent.config import load
 from coord.model.errors import ConfigError, ConnectionLostError
 from coord_client import connect
 from coord_client.discovery import Service
@@ -274,3 +278,41 @@ async def test_cancellation_leaves_nothing_running(cluster, client, dest):
     await asyncio.get_running_loop().shutdown_default_executor()
     cluster.heal()
     assert not dest.exists()
+
+
+async def test_an_agent_renders_its_own_instances_from_the_start(client, tmp_path, monkeypatch):
+    """It first wrote a file without them, which took the site down until the next reload."""
+    monkeypatch.setattr(task, "OWN_INSTANCES_WAIT_S", 600)
+    (tmp_path / "t.j2").write_text(IDS)
+    common = 'address = "h", port = 1, drain_time = 0, interval = "0.2s", check_timeout = 600'
+    (tmp_path / "agent.toml").write_text(f"""
+        render = [{{ template = "t.j2", dest = "out", coalesce = 0 }}]
+        register = [
+            {{ name = "web", id = "a", address = "h", port = 1, drain_time = 0 }},
+            {{ name = "web", id = "b", check_cmd = "true", {common} }},
+            {{ name = "web", id = "c", check_cmd = "false", {common} }},
+            {{ name = "web", id = "d", root = "/elsewhere", check_cmd = "true", {common} }},
+            {{ name = "unread", check_cmd = "sleep 600", {common} }},
+        ]""")
+    written = []
+
+    def on_event(event):
+        if event.name == "rendered":
+            written.append((tmp_path / "out").read_text())
+
+    agent = Supervisor(lambda _: Report(on_event))
+    agent.apply(client, load(tmp_path / "agent.toml", {}).tasks)
+    try:
+        await wait_until(lambda: written)
+    finally:
+        agent.stop()
+        await agent.wait_stopped(client)
+    assert written == ["ab"]
+
+
+async def test_an_own_instance_that_never_registers_is_left_out(client, dest, monkeypatch):
+    """The others must get their requests."""
+    monkeypatch.setattr(task, "OWN_INSTANCES_WAIT_S", 0.05)
+    async with instance(client, "a"):
+        await Renderer(client, dest, IDS, own_instances=(instance(client, "b").instance,)).once()
+    assert dest.read_text() == "a"
