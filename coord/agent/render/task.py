@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
 
+from coord.agent.render import ipvs
 from coord.agent.render.destination import Destination, write
 from coord.agent.render.interval import ReloadInterval
 from coord.agent.render.sources import Sources
@@ -245,6 +246,7 @@ class _Renderer:
         try:
             self._file.prepare()
             data = await self._render_with_own_instances()
+            self._prepare_kernel(data)
             state = json.dumps(self._sources.dump()).encode()
             if state != self._saved:
                 await write(self._state, state)
@@ -269,6 +271,15 @@ class _Renderer:
             data = await self._sources.render()
         self._awaited = ()
         return data
+
+    def _prepare_kernel(self, data: bytes) -> None:
+        purpose = "so that persistent clients leave a draining server"
+        try:
+            if ipvs.apply_setting(data):
+                self._report("sysctl_set", f"set {ipvs.SETTING}, {purpose}")
+        except OSError as error:
+            message = f"cannot set {ipvs.SETTING}: {error.strerror}; set it with sysctl, {purpose}"
+            self._report.warning("sysctl_failed", message)
 
     @staticmethod
     async def write_together(renderers: list[_Renderer]) -> None:

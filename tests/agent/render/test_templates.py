@@ -16,12 +16,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from coord.agent.render import ipvs
 from coord.agent.render.template import READERS, Template, read_template
-from coord.agent.shell import failure_of
+from coord.agent.shell import failure_of, kill_group
 from coord.model.errors import ConfigError
 from coord_client.discovery import Instance, Service, drain
+from tests.agent.network import can_create_namespaces
 from tests.agent.render.rendering import Renderer
 from tests.integration.processes import free_port
+from tests.polling import until
 
 NGINX_MAIN = """
 daemon off; pid nginx.pid; error_log error.log; events {}
@@ -32,6 +35,7 @@ http {
 }
 """
 RELOAD = Path(__file__).parents[3] / "deploy/haproxy/reload.py"
+DEMO = str(RELOAD.with_name("demo.cfg.j2"))
 NGINX = "nginx -p . -e error.log -c nginx.conf"
 START = {"haproxy": "haproxy -W -db -S unix@master.sock -f out.cfg", "nginx": NGINX}
 CHECK = {
@@ -54,6 +58,9 @@ def instance(address="127.0.0.2", port=81, **fields):
 FLEETS = {
     "none": [],
     "only a backup": [instance(backup=True)],
+    "only unhealthy": [instance(healthy=False, meta={"0-a": "b"})],
+    "only unresolved": [instance("unknown.test")],
+    "only a draining backup": [instance(backup=True, draining=True)],
     "only draining": [instance(draining=True), instance("::1", draining=True, backup=True)],
     "only draining IPv6": [instance("::1", draining=True)],
     "mixed": [
@@ -71,11 +78,11 @@ FLEETS = {
 def rendered(name, fleet, dest=None, **variables):
     """The text of a shipped template for these instances."""
     readers = SimpleNamespace(
-        instances=lambda *_, **__: fleet,
+        instances=lambda *_, unhealthy=False: [each for each in fleet if each.healthy or unhealthy],
         services=lambda: ["web"],
         resolve=lambda host, *_: None if host.endswith(".test") else host,
-        get=None,
-        children=None,
+        get=lambda *_: fleet[0].id,
+        children=lambda _: ["c-1"] if fleet else [],
     )
     return Template(name, read_template(name), variables, dest=dest).render(readers).decode()
 
@@ -101,7 +108,10 @@ def test_every_file_is_valid(tool, tmp_path):
             {"bind": listen, "health": "/", "stats": "[::1]:1", "user": "nobody"},
         ),
         "nginx": ({"listen": listen}, {"listen": listen, "server_name": "a", "upstream": "b"}),
-        "keepalived": ({"vip": "192.0.2.1"}, {"vip": "2001:db8::1", "protocol": "udp"}),
+        "keepalived": (
+            {"vip": "192.0.2.1"},
+            {"vip": "2001:db8::1", "protocol": "udp", "persistence": "60"},
+        ),
     }[tool]
     cases = [("mixed", first | {"balance": each}) for each in BALANCES[tool]]
     cases += [(fleet, first | {"balance": BALANCES[tool][-1]}) for fleet in list(FLEETS)[:-1]]
@@ -112,12 +122,81 @@ def test_every_file_is_valid(tool, tmp_path):
             for each in ("DR", "TUN")
             for fleet in ("mixed", "only draining")
         ]
-    for fleet, variables in cases:
-        text = rendered(tool, FLEETS[fleet], service="web", **variables)
+    for text in sorted({rendered(tool, FLEETS[it], service="web", **more) for it, more in cases}):
         (tmp_path / "out.cfg").write_text(text)
         command = CHECK[tool].format(tmp_path / "out.cfg").split()
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, text + done.stdout + done.stderr
+
+
+def _program(tool, template, variables, command, sign):
+    marks = pytest.mark.needs(tool, "ip")
+    return pytest.param(template, variables, command, sign, marks=marks, id=Path(template).name)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("template", "variables", "command", "sign"),
+    [
+        _program("haproxy", "haproxy", {"service": "web"}, "haproxy -Ws -f out.cfg", None),
+        _program("haproxy", DEMO, {}, "haproxy -Ws -f out.cfg", None),
+        _program(
+            "nginx",
+            "nginx",
+            {"service": "web"},
+            f"{NGINX} -g 'error_log stderr notice;'",
+            "start worker process ",
+        ),
+        # On a kernel without IPVS, this is as far as a valid virtual server gets keepalived.
+        _program(
+            "keepalived",
+            "keepalived",
+            {"service": "web", "vip": "192.0.2.1"},
+            'keepalived -nlG -f "$PWD/out.cfg" -p "$PWD/$$.pid" -c "$PWD/$$-checker.pid"',
+            "Can't initialize ipvs",
+        ),
+    ],
+)
+async def test_each_program_starts_on_every_file(template, variables, command, sign, socket_path):
+    """It tells systemd so, or logs ``sign``. keepalived passed an empty file, and then hung."""
+    if not can_create_namespaces():
+        pytest.skip("needs root: creates network namespaces")
+    for text in sorted({rendered(template, fleet, **variables) for fleet in FLEETS.values()}):
+        Path("out.cfg").write_text(text)
+        await _wait_started(command, sign, socket_path)
+
+
+async def _wait_started(command, sign, socket_path):
+    def is_ready():
+        has_ended, log = program.poll() is not None, Path("log").read_text()
+        if sign and sign in log:
+            return True
+        assert not has_ended, log
+        assert "no configuration to run" not in log
+        with contextlib.suppress(BlockingIOError):
+            return b"READY=1" in systemd.recv(4096, socket.MSG_DONTWAIT)
+
+    Path("log").write_text("")
+    socket_path.unlink(missing_ok=True)
+    argv = ["unshare", "-n", "sh", "-c", f"ip link set lo up && exec {command} >log 2>&1"]
+    environment = {**os.environ, "NOTIFY_SOCKET": str(socket_path)}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(socket_path))
+        with subprocess.Popen(argv, env=environment, start_new_session=True) as program:
+            try:
+                await until(is_ready)
+            finally:
+                kill_group(program.pid)
+
+
+@pytest.mark.needs("promtool")
+def test_prometheus_reads_every_file():
+    """Its check parses the target files that the configuration names."""
+    for index, fleet in enumerate(FLEETS.values()):
+        Path(f"{index}.json").write_text(rendered("prometheus", fleet))
+    job = {"job_name": "coord", "file_sd_configs": [{"files": ["*.json"]}]}
+    Path("main.yml").write_text(json.dumps({"scrape_configs": [job]}))
+    assert subprocess.run(["promtool", "check", "config", "main.yml"], check=False).returncode == 0
 
 
 PACKAGED = {
@@ -175,14 +254,36 @@ def test_keepalived_lists_one_family_with_its_weights():
     assert words.count("real_server") == 2
 
 
-def test_keepalived_sends_nothing_to_a_service_that_is_all_draining():
+@pytest.mark.parametrize("fleet", ["only draining", "only a draining backup"])
+def test_keepalived_sends_nothing_to_a_service_that_is_all_draining(fleet):
     """The servers stay for their open connections. The only weight is on one that is down."""
-    text = rendered("keepalived", FLEETS["only draining"], service="web", vip="192.0.2.1")
+    text = rendered("keepalived", FLEETS[fleet], service="web", vip="192.0.2.1")
     words = " ".join(text.split())
     assert "real_server 127.0.0.2 81 { weight 0 " in words
     assert "real_server 127.0.0.1 1 { weight 1 lvs_method NAT TCP_CHECK { alpha } }" in words
     assert words.count("real_server") == 2
     assert "sorry_server" not in words
+
+
+async def test_persistent_clients_leave_a_draining_server(client, tmp_path, monkeypatch):
+    """The kernel kept them on it at weight 0. The file is written even if the setting cannot be."""
+    setting = tmp_path / "setting"
+    monkeypatch.setattr(ipvs, "SETTING_FILE", setting)
+
+    async def events(persistence):
+        variables = (("service", "web"), ("vip", "192.0.2.1"), ("persistence", persistence))
+        renderer = Renderer(client, Path("out"), read_template("keepalived"), variables=variables)
+        await renderer.once()
+        return [each.name for each in renderer.events if each.name != "no_instances"]
+
+    assert await events("60") == ["rendered"]  # IPVS is not loaded yet.
+    setting.write_text("0\n")
+    assert (await events("0"), setting.read_text()) == (["rendered"], "0\n")
+    assert (await events("60"), setting.read_text()) == (["sysctl_set", "rendered"], "1\n")
+    assert await events("60") == []
+    setting.unlink()
+    setting.mkdir()
+    assert await events("30") == ["sysctl_failed", "rendered"]
 
 
 @pytest.mark.parametrize(
