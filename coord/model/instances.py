@@ -25,6 +25,8 @@ META_BYTES_MAX: Final = 8_192
 """Leaves room in the record for the longest failure."""
 FAILURE_CHARACTERS_MAX: Final = 500
 RECORD_BYTES_MAX: Final = 16_384
+BY_ADDRESS: Final = "@"
+"""Before ``HOST:PORT``, names the drain of every instance there. No id contains it."""
 
 Status = Literal["healthy", "unhealthy", "draining"]
 
@@ -117,6 +119,17 @@ def parse_endpoint(text: str) -> tuple[str, int]:
     return checked_address(found[1]), int(found[2])
 
 
+def _endpoint_of(address: str, port: int) -> str:
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+def checked_drain_name(name: object) -> str:
+    """Return an id, or ``@HOST:PORT`` in its canonical form. Raises BadArgumentsError."""
+    if isinstance(name, str) and name.startswith(BY_ADDRESS):
+        return BY_ADDRESS + _endpoint_of(*parse_endpoint(name.removeprefix(BY_ADDRESS)))
+    return checked_name("instance id", name)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Instance:
     """One instance of a service. Construction validates each field or raises BadArgumentsError."""
@@ -163,8 +176,12 @@ class Instance:
     @property
     def endpoint(self) -> str:
         """``address:port``, with an IPv6 address in brackets."""
-        host = f"[{self.address}]" if ":" in self.address else self.address
-        return f"{host}:{self.port}"
+        return _endpoint_of(self.address, self.port)
+
+    @property
+    def drain_names(self) -> tuple[str, str]:
+        """An operator's drain of either name applies to it: its id, and ``@HOST:PORT``."""
+        return self.id, BY_ADDRESS + self.endpoint
 
     @property
     def status(self) -> Status:

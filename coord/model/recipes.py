@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from coord.model.errors import MisuseError
-from coord.model.instances import checked_name
+from coord.model.instances import checked_drain_name
 from coord.model.limits import TTL_MS_MAX
 from coord.model.paths import SEQUENCE_WIDTH, check_path, join
 from coord.model.znode import Stat
@@ -31,7 +31,7 @@ A container or a short TTL would also be deleted after a user has stored data or
 """
 
 DRAIN_PREFIX: Final = ".drain-"
-"""With an instance's id, names the persistent child of a service that drains that instance."""
+"""With one of an instance's ``drain_names``, names the persistent child that drains it."""
 
 _NUMBER: Final = rf"-?\d{{{SEQUENCE_WIDTH - 1},}}"
 _CONTENDER: Final = re.compile(rf"({CONTENDER}|{READER}){_NUMBER}")
@@ -85,7 +85,7 @@ def is_reserved(name: str) -> bool:
 
 def drain_marker_of(service: str, instance_id: str) -> str:
     """The path of the znode that drains an instance. Raises BadArgumentsError."""
-    path = join(service, DRAIN_PREFIX + checked_name("instance id", instance_id))
+    path = join(service, DRAIN_PREFIX + checked_drain_name(instance_id))
     check_path(path)
     return path
 

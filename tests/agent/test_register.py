@@ -184,6 +184,38 @@ async def test_a_reload_keeps_the_instance_available(client, view):
     await asyncio.wait([task])
 
 
+def test_one_command_drains_a_server_that_has_several_ids(coord_cluster):
+    """Each director of a migrated pair registers it, and draining its address was refused."""
+
+    def services(line):
+        return CliRunner().invoke(services_group, f"{line} --hosts {coord_cluster.hosts}")
+
+    def drained():
+        rows = map(json.loads, services("--json").stdout.splitlines())
+        return {row["id"]: row["status"] for row in rows if row["drained"]}
+
+    def director(name, port=80):
+        return client.service("web", id=name, address="::1", port=port)
+
+    with sync.connect(coord_cluster.hosts) as client, director("other", 81):
+        with director("a"), director("b"):
+            assert "as b; to stop them, drain @[::1]:80" in services("drain web a").stderr
+            assert "every instance of web at [::1]:80" in services("drain web [::1]:80").stdout
+            assert "still drained; undrain @[::1]:80" in services("undrain web b").stderr
+            assert drained() == {"a": "draining", "b": "draining"}
+            services("undrain web [::1]:80")
+            assert drained() == {}
+        with director("a"):
+            services("drain web @[0::1]:80")
+        assert drained() == {"@[::1]:80": "absent"}
+        with director("a"), director("later"):
+            assert drained() == {"a": "draining", "later": "draining"}
+        services("undrain web [::1]:80")
+        assert isinstance(services("drain web @[::1]:82").exception, errors.NoNodeError)
+        assert isinstance(services("drain web @a --force").exception, errors.BadArgumentsError)
+        assert drained() == {}
+
+
 def test_a_lost_instance_can_be_drained(coord_cluster):
     """Only with --force, because an unknown id is usually a mistake."""
     words = ["drain", "web", "gone", "--hosts", coord_cluster.hosts]

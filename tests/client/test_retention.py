@@ -115,3 +115,17 @@ def test_retention_can_be_turned_off():
     retention.update(state("ab"), 0, 0)
     retention.update(state(""), 1, 0)
     assert retention.instances == []
+
+
+@pytest.mark.parametrize("name", ["a", "@127.0.0.1:97"])
+@pytest.mark.parametrize("drained_at", [0, 1, 2], ids=["absent", "registered", "lost"])
+def test_a_drained_instance_is_never_available(name, drained_at):
+    """By its id or by its address, and whenever the drain arrives."""
+    steps = [("a", state("a").instances[0].encode()), ("a", None)]
+    steps.insert(drained_at, (f".drain-{name}", b""))
+    roster = Roster("web")
+    for now_ms, step in enumerate(steps):
+        roster.put(*step, now_ms)
+        found = roster.state(now_ms)
+        assert bool(found.available) == bool(found.select("blue")) == (now_ms < drained_at)
+    assert not found.lost

@@ -62,9 +62,11 @@ class Retention:
         return bool(self._lost)
 
     def has_lost(self, ids: set[str], endpoints: set[str]) -> bool:
-        """Whether an instance with one of these ids or endpoints would replace a lost one."""
+        """Whether an instance or a drain with one of these names would remove a lost instance."""
         lost = (loss.instance for loss in self._lost.values())
-        return any(each.id in ids or each.endpoint in endpoints for each in lost)
+        return any(
+            ids.intersection(each.drain_names) or each.endpoint in endpoints for each in lost
+        )
 
     def update(self, state: ServiceState, now_s: float, retain_s: float) -> None:
         """Take in the service's state. Call it for each change, and at ``release_at_s``."""
@@ -80,7 +82,7 @@ class Retention:
             self._lost = {
                 name: loss
                 for name, loss in (self._lost | new).items()
-                if name not in known
+                if known.isdisjoint(loss.instance.drain_names)
                 and loss.instance.endpoint not in endpoints
                 and (self._wanted or abs(now_s - loss.at_s) < retain_s)
             }

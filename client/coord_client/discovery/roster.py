@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from coord.model.errors import BadArgumentsError
-from coord.model.instances import Instance, decode_instance
+from coord.model.instances import BY_ADDRESS, Instance, decode_instance
 from coord.model.recipes import DRAIN_PREFIX
 from coord_client.discovery.retention import RETAIN_S, Retention, Selection, dump_instance
 from coord_client.discovery.state import ServiceState
@@ -29,20 +29,22 @@ class Roster:
         self.latest = ServiceState(name)
         """The last result of :meth:`state`, or the state that was restored."""
         self._changed: set[str] = set()
-        """The ids that may have changed since then."""
+        """The ids and drained addresses that may have changed since then."""
         self._retentions: dict[str, Retention] = {}
         """For the whole service ("") and for each tag, while they have lost an instance."""
 
     def put(self, child: str, data: bytes | None, now_ms: int, *, ephemeral: bool = False) -> None:
         """Record a child's new data, or its deletion if ``data`` is None."""
         if child.startswith(DRAIN_PREFIX) and not ephemeral:
-            instance_id = child.removeprefix(DRAIN_PREFIX)
+            name = child.removeprefix(DRAIN_PREFIX)
             if data is None:
-                self._drained.discard(instance_id)
+                self._drained.discard(name)
             else:
-                self._drained.add(instance_id)
-                self._lost.pop(instance_id, None)
-            self._changed.add(instance_id)
+                self._drained.add(name)
+                self._lost = {k: v for k, v in self._lost.items() if name not in v[1].drain_names}
+            self._changed.add(name)
+            if name.startswith(BY_ADDRESS):
+                self._changed |= {k for k, it in self._instances.items() if name in it.drain_names}
             return
         self._changed.add(child)
         old = self._instances.pop(child, None)
@@ -53,8 +55,11 @@ class Roster:
             except BadArgumentsError as error:
                 self._invalid[child] = str(error)
             self._lost.pop(child, None)
-        elif old is not None and old.status == "healthy" and child not in self._drained:
+        elif old is not None and old.status == "healthy" and not self._is_drained(old):
             self._lost[child] = (now_ms, old)
+
+    def _is_drained(self, instance: Instance) -> bool:
+        return not self._drained.isdisjoint(instance.drain_names)
 
     def is_due(self, now_ms: int) -> bool:
         """Whether :meth:`state` would release instances although no child has changed."""
@@ -70,8 +75,9 @@ class Roster:
         since_ms = now_ms - self._retain_s * 1_000
         self._lost = {name: loss for name, loss in self._lost.items() if loss[0] > since_ms}
         instances = dict(self._instances)
-        for name in self._drained & instances.keys():
-            instances[name] = replace(instances[name], draining=True)
+        if self._drained:
+            for each in filter(self._is_drained, self._instances.values()):
+                instances[each.id] = replace(each, draining=True)
         state = ServiceState(
             self._name,
             tuple(instances[name] for name in sorted(instances)),

@@ -198,6 +198,7 @@ class Service:
 async def drain(client: Client, name: str, instance_id: str, *, root: str = SERVICES_ROOT) -> None:
     """Drain an instance until :func:`undrain`, even if it restarts or has not registered yet.
 
+    ``@HOST:PORT`` instead of an id drains every instance with that address.
     Raises NoNodeError if the service does not exist.
     """
     steps = steps_of(client, service_path(root, name), Group.KIND, None)

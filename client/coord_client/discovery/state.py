@@ -19,7 +19,7 @@ class ServiceState:
     lost: tuple[Instance, ...] = ()
     """Healthy instances that disappeared without draining, in the minute up to the last change."""
     drained: frozenset[str] = frozenset()
-    """The ids that an operator has drained, whether or not they are registered."""
+    """Each id and ``@HOST:PORT`` that an operator has drained, whether or not it is registered."""
     invalid: Mapping[str, str] = field(default_factory=dict)
     """Why each other child of the service's znode was ignored. Names and reasons are free text."""
     retained: Mapping[str, tuple[Instance, ...]] | None = None

@@ -10,7 +10,13 @@ import click
 from coord.cli.common import context, output
 from coord.cli.common.arguments import DURATION_OR_ZERO, PATH
 from coord.model.errors import BadArgumentsError, NoNodeError
-from coord.model.instances import SERVICES_ROOT, Instance, checked_name
+from coord.model.instances import (
+    BY_ADDRESS,
+    SERVICES_ROOT,
+    Instance,
+    checked_drain_name,
+    checked_name,
+)
 from coord.model.text import listed
 
 if TYPE_CHECKING:
@@ -102,14 +108,16 @@ async def _state_of(client: Client, name: str, root: str) -> ServiceState:
 
 
 def _rows(state: ServiceState) -> list[dict[str, Any]]:
-    rows: dict[str, dict[str, Any]] = {name: {"status": "absent"} for name in state.drained}
+    absent = state.drained.difference(*(each.drain_names for each in state.instances))
+    drained = absent | {it.id for it in state.instances if state.drained & {*it.drain_names}}
+    rows: dict[str, dict[str, Any]] = {name: {"status": "absent"} for name in absent}
     rows |= {name: {"status": "invalid", "error": why} for name, why in state.invalid.items()}
     rows |= {
         each.id: {"status": each.status, "endpoint": each.endpoint, **each.fields()}
         for each in state.instances
     }
     return [
-        {"service": state.name, "id": name, **rows[name], "drained": name in state.drained}
+        {"service": state.name, "id": name, **rows[name], "drained": name in drained}
         for name in sorted(rows)
     ]
 
@@ -141,28 +149,37 @@ def _table(rows: list[dict[str, Any]]) -> output.Table:
     return table
 
 
-def _find(state: ServiceState, text: str) -> tuple[str, Instance | None]:
-    """Resolve an id or an endpoint to an id, and to its instance if that is registered."""
-    found = [each for each in state.instances if each.id == text]
-    if not found and text in state.drained:
-        return text, None
-    found = found or [each for each in state.instances if each.endpoint == text]
-    if len(found) > 1:
-        ids = listed([each.id for each in found])
-        raise click.UsageError(f"{text} is the address of {ids}; give one of these ids")
-    if not found:
+def _covered(state: ServiceState, drain_name: str) -> list[Instance]:
+    return [each for each in state.instances if drain_name in each.drain_names]
+
+
+def _find(state: ServiceState, text: str, *, force: bool = False) -> str:
+    """Resolve the argument to an id or ``@HOST:PORT``."""
+    if text.startswith(BY_ADDRESS):
+        text = checked_drain_name(text)
+    if text in state.drained or _covered(state, text):
+        return text
+    address = BY_ADDRESS + text
+    found = _covered(state, address)
+    if len(found) > 1 or address in state.drained:
+        return address
+    if not found and not force:
         raise NoNodeError(f"service {state.name} has no instance {text}; see `coord services`")
-    return found[0].id, found[0]
+    # A script that drains one instance expects its replacement at that address to get requests.
+    return found[0].id if found else text
 
 
 @services_group.command("drain")
 @click.argument("name", callback=_service_name)
 @click.argument("instance")
-@click.option("--force", is_flag=True, help="Accept the id of an instance that is not registered.")
+@click.option("--force", is_flag=True, help="Accept an instance that is not registered.")
 @root_option
 @context.data_options
 def drain_command(target: context.Target, name: str, instance: str, root: str, force: bool) -> None:
     """Stop sending new requests to an instance, given by its id or HOST:PORT.
+
+    @HOST:PORT drains every instance with that address, also those that register later. So does a
+    HOST:PORT that several instances share.
 
     The instance keeps running. It stays drained, also after a restart, until undrain. With --force,
     this also removes a lost instance that DNS, templates and views still list.
@@ -172,19 +189,19 @@ def drain_command(target: context.Target, name: str, instance: str, root: str, f
         from coord_client.discovery import drain
 
         state = await _state_of(client, name, root)
-        try:
-            instance_id, _ = _find(state, instance)
-        except NoNodeError:
-            if not force:
-                raise
-            instance_id = instance
-        await drain(client, name, instance_id, root=root)
-        return instance_id, state
+        found = _find(state, instance, force=force)
+        await drain(client, name, found, root=root)
+        return found, state
 
-    instance_id, state = context.call(target, change)
-    _show_change(target, name, instance_id, drained=True)
-    if [each.id for each in state.healthy()] == [instance_id]:
+    found, state = context.call(target, change)
+    _show_change(target, name, found, drained=True)
+    left = [each for each in state.healthy() if found not in each.drain_names]
+    if state.healthy() and not left:
         output.note(f"warning: service {name} has no healthy instance left")
+    for endpoint in {each.endpoint for each in _covered(state, found)}:
+        if others := [each.id for each in left if each.endpoint == endpoint]:
+            advice = f"to stop them, drain {BY_ADDRESS}{endpoint}"
+            output.note(f"warning: {endpoint} still gets requests as {listed(others)}; {advice}")
 
 
 @services_group.command("undrain")
@@ -193,23 +210,35 @@ def drain_command(target: context.Target, name: str, instance: str, root: str, f
 @root_option
 @context.data_options
 def undrain_command(target: context.Target, name: str, instance: str, root: str) -> None:
-    """Undo a drain, so that the instance gets requests again while it is healthy."""
+    """Undo a drain, so that the instance gets requests again while it is healthy.
 
-    async def change(client: Client) -> tuple[str, bool]:
+    @HOST:PORT undoes the drain of that address, and of each instance that is registered with it.
+    """
+
+    async def change(client: Client) -> tuple[str, ServiceState]:
         from coord_client.discovery import undrain
 
-        instance_id, found = _find(await _state_of(client, name, root), instance)
-        was_drained = await undrain(client, name, instance_id, root=root)
-        return instance_id, not was_drained and found is not None and found.draining
+        state = await _state_of(client, name, root)
+        found = _find(state, instance)
+        for each in {found, *(it.id for it in _covered(state, found))}:
+            await undrain(client, name, each, root=root)
+        return found, await _state_of(client, name, root)
 
-    instance_id, drains_itself = context.call(target, change)
-    _show_change(target, name, instance_id, drained=False)
-    if drains_itself:
-        output.note(f"warning: instance {instance_id} is still draining at its own request")
+    found, state = context.call(target, change)
+    _show_change(target, name, found, drained=False)
+    for each in _covered(state, found):
+        if drains := sorted(state.drained.intersection(each.drain_names)):
+            output.note(f"warning: instance {each.id} is still drained; undrain {listed(drains)}")
+        elif each.draining:
+            output.note(f"warning: instance {each.id} is still draining at its own request")
 
 
-def _show_change(target: context.Target, name: str, instance_id: str, *, drained: bool) -> None:
+def _show_change(target: context.Target, name: str, drain_name: str, *, drained: bool) -> None:
     if target.as_json:
-        output.json_line({"service": name, "id": instance_id, "drained": drained})
+        output.json_line({"service": name, "id": drain_name, "drained": drained})
+        return
+    verb = "drained" if drained else "undrained"
+    if drain_name.startswith(BY_ADDRESS):
+        output.echo(f"{verb} every instance of {name} at {drain_name.removeprefix(BY_ADDRESS)}")
     else:
-        output.echo(f"{'drained' if drained else 'undrained'} instance {instance_id} of {name}")
+        output.echo(f"{verb} instance {drain_name} of {name}")

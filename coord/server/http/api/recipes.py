@@ -176,7 +176,7 @@ class Look:
                     await call.take_turn()
                     room = DECODED_BYTES
                 room -= ENTRY_BYTES + (len(data) >> 3)
-                instance = _instance(path, name, data, name in drained)
+                instance = _instance(path, name, data, drained)
                 service["members"].append({**entry_of(name, data, stat), "instance": instance})
 
     def is_marked(self, path: str) -> bool:
@@ -324,13 +324,13 @@ def entry_of(name: str, data: bytes, stat: Stat) -> dict[str, Any]:
     }
 
 
-def _instance(path: str, name: str, data: bytes, is_drained: bool) -> dict[str, Any] | None:
+def _instance(path: str, name: str, data: bytes, drained: set[str]) -> dict[str, Any] | None:
     """A member as the client's views see it; None if they ignore it."""
     try:
         instance = decode_instance(name_of(path), name, data)
     except BadArgumentsError:
         return None
-    if is_drained:
+    if drained.intersection(instance.drain_names):
         instance = replace(instance, draining=True)
     return {"status": instance.status, "endpoint": instance.endpoint, **instance.fields()}
 

@@ -236,6 +236,20 @@ def test_a_refused_visitor_is_offered_to_sign_in(visit, root):
         page.get_by_role("button", name="Undrain a").wait_for()
 
 
+def test_the_drain_of_an_address_is_shown_and_undone(visit, root):
+    """On the row of an instance that has the address."""
+    with instance(root, "a") as service, root.service_view("web", root="/app") as view:
+        name = f"@{service.instance.endpoint}"
+        root.create(f"/app/web/.drain-{name}")
+        wait_until(lambda: not view.state.available)
+        page = visit()
+        page.get_by_text("draining", exact=True).wait_for()
+        press(page, f"Undrain {name}")
+        page.keyboard.press("Enter")
+        wait_until(lambda: view.state.available)
+        wait_focus(page, "Drain a")
+
+
 def test_semaphores_and_read_write_locks_update_live(visit, root):
     """Holders are shown by their values, as text."""
     with root.semaphore("/app/pool", 3, b"<i>one"):

@@ -43,6 +43,9 @@ export function servicesPanel(title, entries, { filter, expanded, toggle, renew 
 }
 
 const isHealthy = (one) => one.instance?.status === "healthy";
+/** An operator drains an instance by its id, or together with all others at its address. */
+const drainNames = (id, instance) => (instance ? [id, `@${instance.endpoint}`] : [id]);
+const drainOf = (service, id, instance) => drainNames(id, instance).find((name) => service.drained.includes(name));
 
 function summary({ members: found, count: number }) {
   const healthy = found.filter(isHealthy).length;
@@ -56,7 +59,7 @@ function instanceRows(service, filter, renew) {
   const { path, members, drained } = service;
   const found = members.filter((one) => filter.passesMember(path, one));
   const rank = (one) => Object.keys(TONES).indexOf(one.instance?.status ?? "member");
-  const names = new Set(members.map((one) => one.name));
+  const names = new Set(members.flatMap((one) => drainNames(one.name, one.instance)));
   const absent = (name) => [
     h("td", {}, h("bdi", {}, shownName(name))),
     h("td", { colspan: 3 }, badge("absent"), h("span.muted.small", {}, " drained by an operator")),
@@ -73,7 +76,7 @@ function instanceCells(service, one, renew) {
   const status = instance?.status ?? "member";
   const detail = instance ? instance.endpoint !== name && instance.endpoint : word(one);
   const notes = [
-    service.drained.includes(name) && "by operator",
+    drainOf(service, name, instance) && "by operator",
     status === "draining" && !instance.healthy && "unhealthy",
     instance?.backup && "backup",
   ].filter(Boolean);
@@ -95,10 +98,11 @@ function instanceCells(service, one, renew) {
 }
 
 /** Views ignore the drain of a member that is not an instance, so none is offered for it. */
-function drainCell(service, name, instance, renew) {
+function drainCell(service, id, instance, renew) {
+  const name = drainOf(service, id, instance) ?? id;
   const isDrained = service.drained.includes(name);
   if (!instance && !isDrained) return h("td");
-  const [key, verb] = [`drain ${service.path}/${name}`, isDrained ? "Undrain" : "Drain"];
+  const [key, verb] = [`drain ${service.path}/${id}`, isDrained ? "Undrain" : "Drain"];
   const label = `${verb} ${namedText(name)}`;
   const dialog = isDrained ? undraining : draining;
   const open = () => {
