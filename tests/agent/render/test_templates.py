@@ -168,7 +168,7 @@ async def test_each_program_starts_on_every_file(template, variables, command, s
 
 async def _wait_started(command, sign, socket_path):
     def is_ready():
-        has_ended, log = program.poll() is not None, Path("log").read_text()
+        has_ended, log = program.returncode is not None, Path("log").read_text()
         if sign and sign in log:
             return True
         assert not has_ended, log
@@ -182,11 +182,12 @@ async def _wait_started(command, sign, socket_path):
     environment = {**os.environ, "NOTIFY_SOCKET": str(socket_path)}
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(socket_path))
-        with subprocess.Popen(argv, env=environment, start_new_session=True) as program:
-            try:
-                await until(is_ready)
-            finally:
-                kill_group(program.pid)
+        program = await asyncio.create_subprocess_exec(*argv, env=environment, process_group=0)
+        try:
+            await until(is_ready)
+        finally:
+            kill_group(program.pid)
+            await program.wait()
 
 
 @pytest.mark.needs("promtool")
