@@ -109,7 +109,7 @@ class Supervised:
     async def _run_once(self) -> str:
         """Returns why the task failed, or an empty string."""
         task = self.named.task
-        self._idle, self._report = None, Report(self._on_event)
+        self._idle, self._report = None, Report(self._on_event, is_supervised=True)
         try:
             code = await task.run(self.client, task.settings, self._report)
         except Exception as error:  # noqa: BLE001 - A bug in one task must not end the others.

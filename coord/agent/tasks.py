@@ -91,6 +91,8 @@ class Report:
 
     sink: Callable[[Event], None]
     hooks: Hooks = field(default_factory=Hooks, compare=False)
+    is_supervised: bool = False
+    """Whether an error restarts the task, instead of ending the command."""
 
     def __call__(self, name: str, message: str, /, **fields: object) -> None:
         """Report normal progress."""

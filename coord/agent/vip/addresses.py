@@ -90,7 +90,7 @@ class Addresses(Resource):
             if _is_foreign(state):
                 raise ConfigError(
                     f"{address.ip} is already configured on {device}; remove it from this host's"
-                    " network configuration"
+                    " network configuration, or from the program that holds it"
                 )
 
     def update(self, settings: VipSettings) -> None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import sys
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from coord.agent.failover.candidate import Candidate
 from coord.agent.failover.commands import Commands
@@ -18,6 +19,8 @@ from coord.model.errors import ConfigError
 if TYPE_CHECKING:
     from coord.agent.vip.settings import VipSettings
     from coord_client import Client
+
+_POLL_S: Final = 0.5
 
 
 async def run(client: Client, settings: VipSettings, report: Report) -> int:
@@ -40,7 +43,7 @@ async def _run(shared: Client, settings: VipSettings, report: Report) -> int:
         devices = stack.enter_context(contextlib.closing(Devices()))
         addresses = Addresses(settings, devices, commands, report)
         stack.callback(addresses.close)
-        await addresses.verify()
+        await _wait_usable(addresses, report)
         candidate = Candidate(client, election, addresses, report, commands)
 
         def take(new: VipSettings) -> bool:
@@ -53,6 +56,26 @@ async def _run(shared: Client, settings: VipSettings, report: Report) -> int:
         report.on_reload(take)
         report.on_status(lambda: _status(candidate.status(), addresses))
         return await candidate.run()
+
+
+async def _wait_usable(addresses: Addresses, report: Report) -> None:
+    """Wait for a device to appear, or for a program such as keepalived to give an address up.
+
+    The agent's growing pause between restarts would leave the address on no host. No role command
+    runs meanwhile, because this host may be the primary under that other program.
+    """
+    problem = ""
+    report.on_status(lambda: Status("unavailable" if problem else "starting", problem, ok=False))
+    while True:
+        try:
+            return await addresses.verify()
+        except ConfigError as error:
+            if not report.is_supervised:
+                raise
+            if problem != str(error):
+                problem = str(error)
+                report.warning("unavailable", f"not campaigning: {problem}")
+        await asyncio.sleep(_POLL_S)
 
 
 def _status(status: Status, addresses: Addresses) -> Status:
