@@ -22,6 +22,7 @@ NOTIFY = """#!/bin/sh
 # The agent does not tell FAULT and STOP from BACKUP, and the translator reports that.
 case "$*" in *MASTER*) role=MASTER;; *) role=BACKUP;; esac
 echo $role >> $(dirname $0)/roles
+echo $role > $(dirname $0)/$2.role
 """
 GLOBAL = """
 global_defs {
@@ -133,6 +134,23 @@ PAIRS = {
         ],
     ),
 }
+# The device, the address and the other lines of each kind of instance.
+KINDS = {
+    "preempt": ("eth0", "192.0.2.100/24", ""),
+    "nopreempt": ("eth0", "192.0.2.101/24", "nopreempt"),
+    "ipv6": ("eth0", "2001:db8::100/64", ""),
+    "unicast": ("cloud", "10.0.1.100/24", "unicast_peer {\n10.0.1.$peer\n}"),
+    "grouped": ("eth0", "192.0.2.102/24", ""),
+    "grouped-unicast": ("cloud", "10.0.1.101/24", "unicast_peer {\n10.0.1.$peer\n}"),
+    "no-arp": ("tunnel", "10.0.2.100/24", ""),
+    "other-device": ("eth0", "10.0.3.100/32 dev uplink", ""),
+    "no-address": ("eth0", "", ""),
+}
+EVERY_KIND = "vrrp_sync_group g {\ngroup {\ngrouped\ngrouped-unicast\n}\n}\n" + "".join(
+    f"vrrp_instance {name} {{\ninterface {device}\nvirtual_router_id {number}\npriority $priority\n"
+    f"virtual_ipaddress {{\n{address}\n}}\n{more}\nnotify $directory/notify\n}}\n"
+    for number, (name, (device, address, more)) in enumerate(KINDS.items(), 1)
+)
 
 
 class Pair:
@@ -143,17 +161,30 @@ class Pair:
         self.network = Network(directory, stack)
         self.hosts = dict(zip("ab", self.network.hosts, strict=True))
         self.addresses = [it for it in ("192.0.2.100", "192.0.2.101") if it in config]
-        for name, state, priority in ("a", "MASTER", 150), ("b", "BACKUP", 100):
+        for device in ("cloud", "tunnel"):
+            other_end = f"name {device} netns {self.hosts['b'].pid}"
+            self.hosts["a"].ip(f"link add name {device} type veth peer {other_end}")
+        for name, state, priority, own, peer in (
+            ("a", "MASTER", 150, 1, 2),
+            ("b", "BACKUP", 100, 2, 1),
+        ):
             host = self.hosts[name]
             host.directory = work_dir = directory / name
             work_dir.mkdir()
-            values = {"directory": work_dir, "state": state, "priority": priority}
+            values = {"directory": work_dir, "state": state, "priority": priority, "peer": peer}
             (work_dir / "conf").write_text(string.Template(GLOBAL + config).substitute(values))
             (work_dir / "notify").write_text(NOTIFY)
             (work_dir / "notify").chmod(0o755)
             (work_dir / "roles").touch()
             host.log = stack.enter_context((work_dir / "log").open("a"))
             host.ip("link add name uplink up type veth peer name modem", "link set modem up")
+            # With one MAC address at both ends, a link passes packets without ARP.
+            host.ip(
+                f"addr add 10.0.1.{own}/24 dev cloud",
+                f"addr add 10.0.2.{own}/24 dev tunnel",
+                "link set cloud address 02:00:00:00:01:00 up",
+                "link set tunnel address 02:00:00:00:02:00 arp off up",
+            )
             # Its own host name and state, and a /sys that shows its own devices.
             setup = f'hostname {name} && mount -t sysfs sysfs /sys && exec "$@"'
             host.prefix += ["unshare", "--uts", "--mount", "sh", "-c", setup, "sh"]
@@ -260,3 +291,44 @@ async def test_the_agent_does_what_keepalived_does(tmp_path, config, steps):
                     tasks.create_task(step)
             assert [pair.observe() for pair in pairs] == [expected] * 2, (action, name)
             previous = masters
+
+
+async def _wait_only_master(pair, master, hosts="ab"):
+    def wrong():
+        return [
+            (type(pair).__name__, name, kind)
+            for name in hosts
+            for kind, (_, address, _) in KINDS.items()
+            if not (file := pair.hosts[name].directory / f"{kind}.role").exists()
+            or file.read_text() != ("MASTER\n" if name == master else "BACKUP\n")
+            or (address and pair.hosts[name].has(address.partition("/")[0]) != (name == master))
+        ]
+
+    await until(lambda: not wrong(), wrong)
+
+
+@pytest.mark.long
+@pytest.mark.integration
+@pytest.mark.needs("ip", "keepalived")
+@pytest.mark.timeout(600)
+async def test_one_master_remains_when_the_holder_loses_only_the_cluster(tmp_path):
+    """VRRP does not notice this fault. The agent fails over, so the old holder must step down."""
+    if not can_create_namespaces():
+        pytest.skip("needs root: creates network namespaces")
+    with contextlib.ExitStack() as stack:
+        original = Pair(tmp_path / "keepalived", stack, EVERY_KIND)
+        original.network.kill_server()
+        translated = TranslatedPair(tmp_path / "agent", stack, EVERY_KIND)
+        pairs = original, translated
+        for name, started in ("a", "a"), ("b", "ab"):
+            for pair in pairs:
+                # After the translation, which cannot see what a cloud's network drops.
+                pair.hosts[name].ip("link set cloud arp off")
+                pair.start(pair.hosts[name])
+            for pair in pairs:
+                await _wait_only_master(pair, "a", started)
+
+        for pair in pairs:
+            pair.network.route_to_server(pair.hosts["a"], exists=False)
+        await _wait_only_master(translated, "b")
+        await _wait_only_master(original, "a")

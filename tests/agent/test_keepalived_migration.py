@@ -37,6 +37,21 @@ vrrp_instance web {{
     }}
 }}
 """
+DIRECTOR = """
+vrrp_instance web {{
+    interface eth0
+    virtual_router_id 51
+    version 3
+    advert_int 0.2
+    virtual_ipaddress {{
+        192.0.2.100/24
+    }}
+    notify_backup "/usr/bin/touch {demoted}"
+}}
+virtual_server fwmark 1 {{
+}}
+"""
+"""The test runs only keepalived's VRRP process, so the kernel needs no LVS."""
 HAPROXY = """
 defaults
     mode http
@@ -161,3 +176,34 @@ async def test_no_request_is_lost_through_a_reload_and_an_outage(tmp_path):
             host.keepalived(host.file(".conf"), stderr=subprocess.DEVNULL)
             await traffic.reaches(master)
         assert backup.name not in traffic.answers[start:]
+
+
+@pytest.mark.long
+@pytest.mark.integration
+@pytest.mark.needs("ip", "keepalived")
+async def test_a_director_holds_the_address_from_the_reload_until_keepalived_stops(tmp_path):
+    """The agent starts beside VRRP, and must neither demote the master nor pause between tries."""
+    if not can_create_namespaces():
+        pytest.skip("needs root: creates network namespaces")
+    with contextlib.ExitStack() as stack:
+        (host,) = Network(tmp_path, stack, count=1).hosts
+        host.file = (tmp_path / host.name).with_suffix
+        config, tables, demoted = map(host.file, (".conf", ".toml", ".demoted"))
+        config.write_text(DIRECTOR.format(demoted=demoted))
+        keepalived = host.keepalived(config, stderr=subprocess.DEVNULL)
+        _translate(host)
+        tables.write_text(tables.read_text().replace("/run/keepalived.pid", f"{config}.pid"))
+        await until(lambda: host.has(ADDRESS))
+        demoted.unlink(missing_ok=True)
+
+        await _start_agent(host, "already configured")
+        config.write_text("virtual_server fwmark 1 {\n}\n")
+        keepalived.send_signal(signal.SIGHUP)
+        await _logged(host, "added")
+        assert host.has(ADDRESS)
+        assert not demoted.exists()
+        assert "restarting" not in host.file(".log").read_text()
+
+        _stop(keepalived)
+        await until(demoted.exists)
+        assert not host.has(ADDRESS)

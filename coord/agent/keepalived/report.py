@@ -7,6 +7,10 @@ from typing import Final, NamedTuple
 
 from coord.agent.keepalived.syntax import Remark, Statement
 
+UNAUTHENTICATED: Final = (
+    "any client of the cluster can take the role away until you protect the table's path with"
+    " an ACL"
+)
 _HARMLESS: Final = (
     (
         {
@@ -19,12 +23,12 @@ _HARMLESS: Final = (
         },
         "the hosts meet in the cluster, at the table's path",
     ),
-    ({"authentication", "auth_hmac"}, "protect the table's path with an ACL instead"),
+    ({"authentication"}, "protect the table's path with an ACL instead"),
     (
         {
             "smtp_alert", "smtp_alert_checker", "smtp_alert_vrrp", "smtp_connect_timeout",
-            "smtp_helo_name", "smtp_server", "notification_email", "notification_email_from",
-            "no_email_faults", "no_checker_emails", "enable_traps", "enable_snmp_checker",
+            "smtp_helo_name", "notification_email", "notification_email_from",
+            "no_email_faults", "no_checker_emails", "enable_snmp_checker",
             "enable_snmp_keepalived", "enable_snmp_rfc", "enable_snmp_rfcv2", "enable_snmp_rfcv3",
             "enable_snmp_vrrp", "snmp_name", "snmp_socket", "snmp_rs_stats_update_interval",
             "snmp_vs_stats_update_interval",
@@ -33,12 +37,11 @@ _HARMLESS: Final = (
     ),
     (
         {
-            "router_id", "lvs_id", "debug", "instance", "use_pid_dir", "dynamic_interfaces",
-            "default_interface", "max_auto_priority", "vrrp_priority", "vrrp_rt_priority",
-            "vrrp_no_swap", "checker_priority", "checker_rt_priority", "checker_no_swap",
+            "router_id", "lvs_id", "debug", "dynamic_interfaces", "default_interface",
+            "max_auto_priority", "checker_priority", "checker_rt_priority", "checker_no_swap",
             "process_name", "process_names", "vrrp_process_name", "checker_process_name",
             "lvs_process_name", "bfd_process_name", "log_all_failures", "checker_log_all_failures",
-            "include_check", "linkbeat_use_polling", "vrrp_startup_delay",
+            "include_check",
             "vrrp_netlink_cmd_rcv_bufs", "vrrp_netlink_cmd_rcv_bufs_force",
             "vrrp_netlink_monitor_rcv_bufs", "vrrp_netlink_monitor_rcv_bufs_force",
             "lvs_netlink_cmd_rcv_bufs", "lvs_netlink_cmd_rcv_bufs_force",
@@ -47,7 +50,6 @@ _HARMLESS: Final = (
         },
         "it concerns only keepalived's own process",
     ),
-    ({"enable_script_security"}, "the agent also runs scripts that other users can change"),
     (
         {
             "vrrp_strict", "strict_mode", "accept", "no_accept", "vrrp_iptables", "vrrp_ipsets",
@@ -82,6 +84,37 @@ _HARMLESS: Final = (
 )  # fmt: skip
 """Keywords, and why an unused line with such a keyword does no harm."""
 _RISKS: Final = (
+    ({"auth_hmac"}, UNAUTHENTICATED),
+    (
+        {"smtp_server", "enable_traps"},
+        "no mail or trap tells you of a failed host any more; alert on the agent's metrics",
+    ),
+    (
+        {"enable_script_security"},
+        "the agent also runs scripts that other users can change; make sure that only root can",
+    ),
+    (
+        {"vrrp_startup_delay"},
+        "a host that starts can take over at once; delay that with preempt_after or a check",
+    ),
+    (
+        {"vrrp_priority", "vrrp_rt_priority", "vrrp_no_swap"},
+        (
+            "a busy host can pause the agent and lose its role; set Nice= or MemorySwapMax= in the"
+            " agent's unit, or raise failover_time"
+        ),
+    ),
+    (
+        {"linkbeat_use_polling", "linkbeat_interfaces"},
+        "the agent sees only the carrier that the driver reports; add a check_cmd for the link",
+    ),
+    (
+        {"instance", "use_pid_dir"},
+        (
+            "the migration assumes one keepalived, with the unit keepalived and the file"
+            " /run/keepalived.pid; correct them in its steps, and in any check_cmd and reload"
+        ),
+    ),
     (
         {"use_vmac", "use_vmac_addr", "vmac_xmit_base", "use_ipvlan"},
         (
@@ -152,6 +185,10 @@ _UNKNOWN: Final = Remark(
     " effect or remove it",
     is_risk=True,
 )
+_UNPACED: Final = Remark(
+    "the agent announces all addresses at once; make sure that no switch limits the rate of ARP",
+    is_risk=True,
+)
 _NOTES: Final = (
     (
         {"vip", "elect"},
@@ -159,7 +196,23 @@ _NOTES: Final = (
     ),
     (
         {"vip", "elect"},
-        "The hosts of a pair must have the same path in each table, and other pairs another one.",
+        "The hosts of a pair need the same path and on_outage, and other pairs another path.",
+    ),
+    (
+        {"keep"},
+        (
+            'With on_outage = "keep", a holder that loses the cluster steps down when it hears its'
+            " successor. If the network drops gratuitous ARP or neighbour advertisements, set"
+            ' "release", or both hosts stay primary.'
+        ),
+    ),
+    (
+        {"director"},
+        (
+            "LVS needs keepalived, so a check_cmd gives the role up while the process in"
+            " /run/keepalived.pid is not running. If the virtual servers are unused, delete them"
+            " and translate the file again."
+        ),
     ),
     (
         {"vip", "elect"},
@@ -180,7 +233,7 @@ _NOTES: Final = (
         {"check_cmd", "on_gain", "on_standby"},
         (
             "Commands run as the agent's user, not as root or keepalived_script, and within the"
-            " limits of its systemd unit. None of them can cause a failover by stopping keepalived."
+            " limits of its systemd unit. To cause a failover, make a check fail."
         ),
     ),
     (
@@ -195,8 +248,8 @@ _NOTES: Final = (
         {"render"},
         (
             "keepalived still programs LVS. Save keepalived.conf, and write a new one with the line"
-            " `include /etc/keepalived/coord-*.conf` and whatever this report says to keep. If you"
-            " keep a virtual_server, remove its tables from the agent's file."
+            " `include /etc/keepalived/coord-*.conf`, its global_defs and whatever this report"
+            " says to keep. If you keep a virtual_server, remove its tables from the agent's file."
         ),
     ),
     (
@@ -250,15 +303,17 @@ def notes(names: set[str]) -> list[str]:
 def _omissions(block: Statement) -> Iterator[Omission]:
     for each in block.children:
         location = each.file, each.line, each.line if each.is_used else each.last_line
-        for text, is_risk in each.remarks or ([] if each.is_used else [_reason(each.keyword)]):
+        for text, is_risk in each.remarks or ([] if each.is_used else [_reason(each)]):
             yield Omission(*location, each.keyword, text, is_partial=each.is_used, is_risk=is_risk)
         if each.is_used:
             yield from _omissions(each)
 
 
-def _reason(keyword: str) -> Remark:
+def _reason(line: Statement) -> Remark:
+    if line.keyword in {"vrrp_garp_interval", "vrrp_gna_interval"} and line.argument.strip("0."):
+        return _UNPACED
     for reasons in (_HARMLESS, _RISKS):
         for keywords, text in reasons:
-            if keyword in keywords:
+            if line.keyword in keywords:
                 return Remark(text, is_risk=reasons is _RISKS)
     return _UNKNOWN

@@ -1,8 +1,9 @@
-"""Find the devices through which this host reaches the cluster. No server is contacted."""
+"""Look up this host's devices and its routes to the cluster. No server is contacted."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import re
 import socket
 import subprocess
@@ -22,7 +23,21 @@ def devices_to(hosts: str) -> set[str]:
     for host, port in servers:
         with contextlib.suppress(OSError, ValueError):
             address = str(socket.getaddrinfo(host, port)[0][4][0])
-            command = [find_program("ip") or "ip", "route", "get", address]
-            route = subprocess.run(command, capture_output=True, text=True, check=False).stdout
-            devices.update(re.findall(r" dev (\S+)", route))
+            devices.update(re.findall(r" dev (\S+)", _ip("route", "get", address)))
     return devices - {"lo"}
+
+
+def devices_without_arp() -> set[str]:
+    """The links to other hosts on which the agent announces nothing, such as tunnels."""
+    with contextlib.suppress(OSError, ValueError):
+        return {
+            each["ifname"]
+            for each in json.loads(_ip("-json", "link"))
+            if "NOARP" in each["flags"] or each.get("link_type") not in {"ether", "loopback"}
+        }
+    return set()
+
+
+def _ip(*arguments: str) -> str:
+    command = [find_program("ip") or "ip", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout

@@ -15,6 +15,9 @@ from coord.agent.shell import find_program
 _DELAY_MAX_S: Final = 10
 """A longer delay that keepalived does not have is reported as a risk."""
 _DEFINITIONS: Final = {"track_script": "vrrp_script", "track_process": "vrrp_track_process"}
+_KEEPALIVED_RUNS: Final = "read pid < /run/keepalived.pid && test -d /proc/$pid"
+"""keepalived removes its virtual servers when it stops, and VRRP then moved every instance.
+`systemctl is-active` would time out, and cause a failover, while systemd is busy."""
 _WEIGHT: Final = (
     "priorities are fixed, so a host whose check fails gives up its role, even if no other host"
     " can take it; keep the check if such a host is of no use, and otherwise remove it"
@@ -56,14 +59,22 @@ def check_keys(
     for line, device in _devices(blocks, unweighted, devices):
         commands.append(f"grep -qx 1 {shlex.quote(f'/sys/class/net/{device}/carrier')}")
         immediate.append(line)
+    if root.find("virtual_server"):
+        commands.append(_KEEPALIVED_RUNS)
+        if timings:
+            _report_delay(blocks[-1], "a stop of keepalived", shared_timing(timings))
     if not commands:
         return {}
     timing = shared_timing(timings)
     for line in immediate:
-        text = f"a failure is noticed within {timing.detection_s:g} s instead of at once"
-        is_risk = timing.detection_s > _DELAY_MAX_S
-        line.remark(f"{text}; lower interval or fall" if is_risk else text, is_risk=is_risk)
+        _report_delay(line, "a failure", timing)
     return {"check_cmd": one_or_list(commands), **timing._asdict()}
+
+
+def _report_delay(line: Statement, event: str, timing: Timing) -> None:
+    text = f"{event} is noticed within {timing.detection_s:g} s instead of at once"
+    is_risk = timing.detection_s > _DELAY_MAX_S
+    line.remark(f"{text}; lower interval or fall" if is_risk else text, is_risk=is_risk)
 
 
 def _entries(block: Statement, keyword: str) -> list[Statement]:

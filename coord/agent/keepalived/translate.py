@@ -52,13 +52,18 @@ class Translation(NamedTuple):
         return "\n".join(lines) + "\n"
 
 
-def translate(root: Statement, config_id: str, cluster_devices: set[str]) -> Translation:
-    """Translate a parsed file for the host ``config_id``, which reaches coord on these devices."""
-    found = [*vrrp_tables(root, cluster_devices), *lvs_tables(root, config_id)]
+def translate(
+    root: Statement, config_id: str, cluster_devices: set[str], without_arp: set[str]
+) -> Translation:
+    """Translate a parsed file for the host ``config_id``. The sets name devices of that host."""
+    found = [*vrrp_tables(root, cluster_devices, without_arp), *lvs_tables(root, config_id)]
     tables = [Table(*each) for each in found]
     names = {name for each in tables for name in (each.kind, *each.keys)}
     if any("priority" in each.keys and "preempt_after" not in each.keys for each in tables):
         names.add("nopreempt")
+    names |= {each.keys["on_outage"] for each in tables if "on_outage" in each.keys}
+    if names & {"vip", "elect"} and root.find("virtual_server"):
+        names.add("director")
     return Translation(tables, omissions(root), notes(names))
 
 

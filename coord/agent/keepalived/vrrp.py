@@ -10,6 +10,8 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final, NamedTuple
 
 from coord.agent.failover.election import PRIORITY
+from coord.agent.keepalived.outage import on_outage
+from coord.agent.keepalived.report import UNAUTHENTICATED
 from coord.agent.keepalived.scripts import report_user, shell_command, source_of
 from coord.agent.keepalived.syntax import Statement
 from coord.agent.keepalived.timing import one_or_list
@@ -26,9 +28,15 @@ from coord.model.errors import ConfigError
 Table = dict[str, Any]
 
 _OWNER_PRIORITY: Final = 255
+_ROLE_FAILOVER_MIN_S: Final = 5
+"""A role ends with its session's timeout, which has to outlast an election among the servers."""
 _ADDRESS_BLOCKS: Final = ("virtual_ipaddress", "virtual_ipaddress_excluded")
 _GROUP_OPTIONS: Final = ("notify", "smtp_", "track_", "global_tracking", "sync_group_tracking")
 _ON_LOSS: Final = "add this command to on_loss if it suits every loss, whatever the cause"
+_UNFILTERED: Final = (
+    "keepalived dropped packets for the addresses, but the agent adds no firewall rules; add your"
+    " own if the holder's services must not be reachable there"
+)
 _STOPS: Final = (
     "it runs once more when you stop keepalived for the migration, so disable it and reload"
     " keepalived first if it would stop or demote your service"
@@ -44,7 +52,9 @@ class _Settings(NamedTuple):
     refresh_s: float
 
 
-def vrrp_tables(root: Statement, cluster_devices: set[str]) -> Iterator[tuple[str, str, Table]]:
+def vrrp_tables(
+    root: Statement, cluster_devices: set[str], without_arp: set[str]
+) -> Iterator[tuple[str, str, Table]]:
     """The kind, the source and the keys of a table for each sync group and each other instance."""
     defaults = Statement([""], children=[e for b in root.take("global_defs") for e in b.children])
     report_user(defaults.first("script_user"))
@@ -70,7 +80,8 @@ def vrrp_tables(root: Statement, cluster_devices: set[str]) -> Iterator[tuple[st
             continue
         owner.is_used = True
         table = _addresses(bindings) if bindings else _path(owner, members, paths)
-        table |= {"priority": priority} | _election(usable, has_addresses=bool(bindings))
+        mode = on_outage([*usable], bindings, without_arp)
+        table |= {"priority": priority} | _election(usable, mode, has_addresses=bool(bindings))
         has_weights = owner in members or owner.take(
             "sync_group_tracking_weight", "global_tracking"
         )
@@ -176,6 +187,11 @@ def _settings(instance: Statement, defaults: Statement) -> _Settings:
     is_master = is_owner if is_strict or not states else "MASTER" in states
     if any(each.text("auth_type") == "AH" for each in instance.find("authentication")):
         is_master &= is_owner
+        instance.find("authentication")[-1].omit(UNAUTHENTICATED)
+    strict = (instance.find("strict_mode") or defaults.find("vrrp_strict")) if is_strict else []
+    for each in (instance.find("accept", "no_accept") or strict)[-1:]:
+        if each.keyword != "accept" and not is_owner:
+            each.omit(_UNFILTERED)
 
     delay_s: float | None = instance.number("preempt_delay") or 0
     choices = instance.take("preempt", "nopreempt")
@@ -201,19 +217,21 @@ def _settings(instance: Statement, defaults: Statement) -> _Settings:
     return _Settings(priority, delay_s, silence_s, inherited("garp_master_refresh", 0) or 0)
 
 
-def _election(instances: dict[Statement, _Settings], *, has_addresses: bool) -> Table:
+def _election(instances: dict[Statement, _Settings], mode: str, *, has_addresses: bool) -> Table:
     """The instances of a group take over together, so the most patient one decides."""
     table: Table = {}
     delays = [each.preempt_after_s for each in instances.values()]
     if None not in delays:
         table["preempt_after"] = max(each or 0 for each in delays)
     silence_s = max(each.silence_s for each in instances.values())
-    failover_s = int(min(max(math.ceil(silence_s), FAILOVER_MIN_S), FAILOVER_MAX_S))
-    table |= {"failover_time": failover_s, "on_outage": "keep"}
+    least_s = FAILOVER_MIN_S if has_addresses else _ROLE_FAILOVER_MIN_S
+    failover_s = int(min(max(math.ceil(silence_s), least_s), FAILOVER_MAX_S))
+    table |= {"failover_time": failover_s, "on_outage": mode}
     refreshes = [each.refresh_s for each in instances.values() if each.refresh_s]
-    if refreshes and has_addresses:
-        # A former holder that is cut off from the cluster relies on frequent announcements.
-        table["announce_interval"] = max(1, min(*refreshes, int(KEEP_ANNOUNCE_S)))
+    if has_addresses and (refreshes or mode == "release"):
+        # A former holder that is cut off from the cluster relies on frequent announcements. They
+        # also replace keepalived's delayed ones, and only "keep" repeats them by default.
+        table["announce_interval"] = max(1, min([*refreshes, int(KEEP_ANNOUNCE_S)]))
     priority = max(each.priority for each in instances.values())
     for instance, own in instances.items():
         if own.priority != priority:

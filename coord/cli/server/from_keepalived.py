@@ -57,7 +57,7 @@ def from_keepalived_command(
 ) -> None:
     """Translate keepalived.conf into a file for `coord agent --config`.
 
-    Run it on each host, because it also reads the scripts and looks up the route to the cluster.
+    Run it on each host, because it also reads the scripts and looks up devices and routes.
     It translates vrrp_instance, vrrp_sync_group, vrrp_script, vrrp_track_process and
     virtual_server blocks, and follows includes.
 
@@ -72,7 +72,12 @@ def from_keepalived_command(
     """  # noqa: D301 - click's marker for text that must not be wrapped
     from coord.agent.keepalived import routes, syntax, translate
 
-    made = translate.translate(syntax.read(file, config_id), config_id, routes.devices_to(hosts))
+    made = translate.translate(
+        syntax.read(file, config_id),
+        config_id,
+        routes.devices_to(hosts),
+        routes.devices_without_arp(),
+    )
     is_refused = strict and any(each.is_risk for each in made.omitted)
     if made.tables and not is_refused:
         if target is not None:

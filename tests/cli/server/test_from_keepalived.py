@@ -63,6 +63,7 @@ vrrp_instance inside {
 }
 """
 INSTANCE = "vrrp_instance a {{\ninterface eth0\nvirtual_ipaddress {{\n192.0.2.1\n}}\n{}\n}}\n"
+UNICAST = "unicast_peer {\n192.0.2.3\n}"
 LVS = """\
 virtual_server 192.0.2.10 80 {
     delay_loop 6
@@ -101,6 +102,7 @@ def _tracking(*scripts, options="", more=""):
 def run(tmp_path, monkeypatch):
     """Translate a text, or the bytes of a file."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(routes, "devices_without_arp", lambda: {"wg0"})
 
     def translated(text, *flags):
         Path("k.conf").write_bytes(text if isinstance(text, bytes) else text.encode())
@@ -190,6 +192,7 @@ def test_a_virtual_server_becomes_instances_and_a_template(run):
         ("priority 255\nnopreempt", "preempt_after", 0),
         ("strict_mode\npreempt_delay 9", "preempt_after", 0),
         ("state MASTER", "priority", 255),
+        (f"{UNICAST}\ngarp_master_delay 30", "announce_interval", 5),
         ("advert_int 0.1", "failover_time", 3),
         ("advert_int 1.6", "failover_time", 6),
         ("advert_int 1.6\nversion 3", "failover_time", 5),
@@ -232,6 +235,25 @@ def test_settings_and_syntax(run, lines, key, value):
             "global_defs {\nnotify_fifo /a\nscript_user pg\n}\n" + LVS,
             ["notify_fifo", "script_user"],
         ),
+        *(
+            (f"global_defs {{\n{line}\n}}\n" + INSTANCE.format(""), line.split()[:1])
+            for line in (
+                *("vrrp_strict", "vrrp_startup_delay 9", "vrrp_garp_interval 0.1", "vrrp_no_swap"),
+                *(
+                    "smtp_server ::1",
+                    "enable_script_security",
+                    "linkbeat_use_polling",
+                    "instance a",
+                ),
+            )
+        ),
+        ("global_defs {\nvrrp_garp_interval 0\n}\n" + INSTANCE.format(""), []),
+        ("global_defs {\nvrrp_strict\n}\n" + INSTANCE.format("strict_mode off"), []),
+        (INSTANCE.format("no_accept"), ["no_accept"]),
+        (INSTANCE.format("no_accept\npriority 255"), []),
+        (INSTANCE.format("authentication {\nauth_type AH\n}"), ["authentication"]),
+        (INSTANCE.format("") + LVS, []),
+        (_tracking("interval 60") + LVS, ["vrrp_instance"]),
         (INSTANCE.format("no_such_keyword"), ["no_such_keyword"]),
         (INSTANCE.format("notify_backup /bin/true\nnotify_fault /bin/false"), ["notify_fault"]),
         (INSTANCE.format("notify_backup /bin/true\nnotify_stop /bin/true"), ["notify_stop"]),
@@ -324,6 +346,38 @@ def test_a_cluster_on_another_network_is_a_risk(run, monkeypatch, devices, code)
     assert "another network than the clients" in result.stderr
 
 
+@pytest.mark.parametrize(
+    ("text", "keywords"),
+    [
+        (INSTANCE.format(""), []),
+        (INSTANCE.format("unicast_src_ip 192.0.2.2"), []),
+        (INSTANCE.format("virtual_ipaddress {\n10.0.0.1 dev lo\n}"), []),
+        (PAIR.replace("interface eth1", f"interface eth1\n{UNICAST}"), []),
+        (PAIR.replace("interface", f"{UNICAST}\ninterface"), ["unicast_peer"] * 2),
+        (INSTANCE.format(UNICAST), ["unicast_peer"]),
+        (INSTANCE.format("interface wg0"), ["vrrp_instance"]),
+        (INSTANCE.format("").replace(".2.1", ".2.1 dev lo"), ["vrrp_instance"]),
+        (INSTANCE.format("notify /bin/echo").replace("192.0.2.1", ""), ["vrrp_instance"]),
+    ],
+)
+def test_only_a_holder_that_would_hear_its_successor_keeps_its_role(run, text, keywords):
+    """The report names the cost of releasing it, and the other choice."""
+    made = json.loads(run(text, "--json").stdout)
+    risks = [each for each in made["omitted"] if each["is_risk"]]
+    advice = re.compile(r'no primary while the cluster is down; set "keep"')
+
+    assert made["tables"][0]["keys"]["on_outage"] == ("release" if keywords else "keep")
+    assert [each["keyword"] for each in risks if advice.search(each["reason"])] == keywords
+
+
+@pytest.mark.parametrize("servers", ["", LVS, LVS.replace("192.0.2.10 80", "fwmark 1")])
+def test_only_a_director_depends_on_keepalived(run, servers):
+    """That includes one whose virtual servers stay in keepalived.conf."""
+    table = tomllib.loads(run(INSTANCE.format("") + servers).stdout)["vip"][0]
+
+    assert ("keepalived" in table.get("check_cmd", "")) == bool(servers)
+
+
 @pytest.mark.parametrize(("lines", "is_noted"), [("nopreempt", True), ("", False)])
 def test_nopreempt_has_a_note(run, lines, is_noted):
     """After a partition, keepalived returns to the higher priority, and the agent does not."""
@@ -381,8 +435,8 @@ def test_an_instance_without_addresses_becomes_an_election(run):
             "path": "/keepalived/7",
             "priority": 9,
             "preempt_after": 0,
-            "failover_time": 3,
-            "on_outage": "keep",
+            "failover_time": 5,
+            "on_outage": "release",
             "on_gain": "/bin/echo INSTANCE a MASTER 9",
             "on_standby": "/bin/echo INSTANCE a BACKUP 9",
         }

@@ -1,0 +1,48 @@
+"""Choose what the holder of a translated table does while it cannot reach the cluster.
+
+A holder keeps its role only if it would hear a successor announce one of the addresses. The file
+shows that only for a device on which VRRP's own multicast reaches the other host.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from coord.agent.keepalived.syntax import Statement
+from coord.agent.vip.settings import Binding
+
+_RELEASE: Final = (
+    "so a holder that loses the cluster may never learn of its successor; to prevent two primaries,"
+    ' the table has on_outage = "release", which leaves no primary while the cluster is down; set'
+    ' "keep" on all hosts if they do hear each other\'s announcements, or two primaries do no harm'
+)
+
+
+def on_outage(instances: list[Statement], bindings: list[Binding], without_arp: set[str]) -> str:
+    """The value for a table. Its instances step down together, so one that hears is enough."""
+    devices = {each.device for each in bindings}
+    obstacles = [found for each in instances if (found := _obstacle(each, devices, without_arp))]
+    if len(obstacles) < len(instances):
+        for line, _ in obstacles:
+            if not line.is_used:
+                line.omit("the group hears a successor on another device", is_risk=False)
+        return "keep"
+    for line, reason in obstacles:
+        report = line.remark if line.is_used else line.omit
+        report(f"{reason}, {_RELEASE}")
+    return "release"
+
+
+def _obstacle(
+    instance: Statement, devices: set[str], without_arp: set[str]
+) -> tuple[Statement, str] | None:
+    if unicast := instance.find("unicast_peer", "vrrp_unicast_peer"):
+        return unicast[0], "networks that need unicast usually drop announcements of an address"
+    if not devices:
+        return instance, "it has no address to announce"
+    device = instance.text("interface")
+    if device not in devices:
+        return instance, "no address is on the interface on which the hosts hear each other"
+    if device in without_arp:
+        return instance, f"{device} has no Ethernet ARP to announce an address with"
+    return None
