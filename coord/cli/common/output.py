@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -50,7 +50,7 @@ class Table:
         self.rows.append(tuple(Cell(printable(cell.text), cell.colour) for cell in row))
 
     def show(self) -> None:
-        """Print: drawn by rich on a terminal, aligned columns elsewhere."""
+        """Print every cell in full. A terminal gets colours, and wraps long lines itself."""
         if sys.stdout.isatty():
             self._show_rich()
         else:
@@ -59,18 +59,18 @@ class Table:
 
     def lines(self) -> list[str]:
         """Plain text, one line per row, headers first."""
-        columns = list(zip(*self._texts(), strict=True))
-        widths = [max(map(len, column)) for column in columns]
-        return [
-            "  ".join(
-                text.rjust(width) if self._is_number(position) else text.ljust(width)
-                for position, (text, width) in enumerate(zip(row, widths, strict=True))
-            ).rstrip()
-            for row in self._texts()
-        ]
+        return ["  ".join(cell.text for cell in row).rstrip() for row in self._aligned(len)]
 
-    def _texts(self) -> list[tuple[str, ...]]:
-        return [self.headers, *(tuple(cell.text for cell in row) for row in self.rows)]
+    def _aligned(self, width_of: Callable[[str], int]) -> list[list[Cell]]:
+        rows = [[Cell(header, "bold") for header in self.headers], *map(list, self.rows)]
+        for position in range(len(self.headers)):
+            width = max(width_of(row[position].text) for row in rows)
+            is_number = self._is_number(position)
+            for row in rows:
+                cell = row[position]
+                gap = " " * (width - width_of(cell.text))
+                row[position] = Cell(gap + cell.text if is_number else cell.text + gap, cell.colour)
+        return rows
 
     def _is_number(self, position: int) -> bool:
         texts = [row[position].text for row in self.rows]
@@ -79,21 +79,16 @@ class Table:
         )
 
     def _show_rich(self) -> None:
+        from rich.cells import cell_len
         from rich.console import Console
-        from rich.table import Table as RichTable
         from rich.text import Text
 
-        drawn = RichTable(box=None, padding=(0, 2, 0, 0), header_style="bold")
-        for position, header in enumerate(self.headers):
-            is_number = self._is_number(position)
-            drawn.add_column(header, justify="right" if is_number else "left", no_wrap=True)
-        for row in self.rows:
-            drawn.add_row(*(Text(cell.text, style=cell.colour or "") for cell in row))
-        console = Console(highlight=False)
-        # A line longer than the terminal is wrapped by it; a shortened address helps nobody.
-        needed = max(map(len, self.lines())) + 2 * len(self.headers)
-        console.width = max(console.width, needed)
-        console.print(drawn)
+        # Rich's own tables drop columns to fit the width that it assumes.
+        console = Console(highlight=False, soft_wrap=True)
+        for row in self._aligned(cell_len):
+            line = Text("  ").join(Text(cell.text, style=cell.colour or "") for cell in row)
+            line.rstrip()
+            console.print(line)
 
 
 def json_line(value: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import click
 import pytest
 
 from coord.cli.common import output
@@ -87,13 +88,16 @@ def test_stat_has_every_field() -> None:
     assert output.stat_fields(stat)["mzxid"] == 2
 
 
-def test_table_on_a_terminal_shortens_nothing(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """A narrow terminal wraps a long line itself; an address is never truncated."""
-    monkeypatch.setenv("COLUMNS", "20")
-    table = output.Table(("node", "address"))
-    table.add(1, "a-rather-long-host-name.example:2181")
-    table._show_rich()
+@pytest.mark.parametrize("terminal", ["xterm", "dumb"])
+@pytest.mark.parametrize("columns", ["20", "80"])
+def test_table_on_a_terminal_shortens_nothing(monkeypatch, capsys, terminal, columns):
+    """A dumb terminal lost the narrow columns, and padding wrapped into empty lines on others."""
+    monkeypatch.setenv("COLUMNS", columns)
+    monkeypatch.setenv("TERM", terminal)
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    table = output.Table(("task", "state", "details"))
+    table.add("vip 10.0.0.100/24", output.Cell("leading", output.GOOD), "long " * 40 + "text")
+    table.add("dns", "serving", "")
+    table.show()
 
-    assert "a-rather-long-host-name.example:2181" in capsys.readouterr().out
+    assert click.unstyle(capsys.readouterr().out).splitlines() == table.lines()
