@@ -22,10 +22,11 @@ if TYPE_CHECKING:
     from coord.agent.supervisor import Supervised
 
 TIMEOUT_S: Final = 5.0
+DEREGISTER: Final = b"deregister\n"
 _CONNECTIONS_MAX: Final = 64
 """The tasks share the process's descriptors."""
 
-_Handler = Callable[[asyncio.StreamReader], Awaitable[bytes]]
+_Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 def task_metrics(task: Supervised) -> Iterator[Metric]:
@@ -66,7 +67,7 @@ async def serving_metrics(
 ) -> AsyncIterator[None]:
     """Answer ``GET /metrics`` until the block ends. Raises OSError."""
 
-    async def respond(reader: asyncio.StreamReader) -> bytes:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         found = re.match(rb"(GET|HEAD) /metrics[ ?]", await reader.readuntil(b"\r\n\r\n"))
         body = exposition(collect()) if found else b"The metrics are at /metrics.\n"
         head = (
@@ -74,7 +75,7 @@ async def serving_metrics(
             "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
             f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
         )
-        return head.encode() + (b"" if found and found[1] == b"HEAD" else body)
+        writer.write(head.encode() + (b"" if found and found[1] == b"HEAD" else body))
 
     start = functools.partial(asyncio.start_server, host=address, port=port)
     async with _serving(start, respond):
@@ -83,12 +84,19 @@ async def serving_metrics(
 
 @contextlib.asynccontextmanager
 async def serving_status(
-    directory: Path, describe: Callable[[], dict[str, Any]]
+    directory: Path, describe: Callable[[], dict[str, Any]], deregister: Callable[[], None]
 ) -> AsyncIterator[None]:
-    """Send ``describe()`` as JSON to each client of a new socket. Raises OSError."""
+    """Send ``describe()`` as JSON to each client of a new socket. Raises OSError.
 
-    async def respond(_reader: asyncio.StreamReader) -> bytes:
-        return json.dumps(describe()).encode()
+    A client may then send DEREGISTER. The status comes first, because most clients send nothing.
+    """
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(json.dumps(describe()).encode())
+        writer.write_eof()
+        await writer.drain()
+        if await reader.readuntil() == DEREGISTER:
+            deregister()
 
     # On a shared home directory, the sockets of other hosts look abandoned too.
     prefix = f"agent-{zlib.crc32(os.fsencode(socket.gethostname())):08x}"
@@ -114,21 +122,25 @@ def _tidy(directory: Path, prefix: str) -> None:
                 path.unlink()
 
 
-def ask_agents(directory: Path) -> Iterator[dict[str, Any]]:
-    """The status of each agent that has a socket in ``directory``. Raises OSError."""
+def ask_agents(directory: Path, request: bytes = b"") -> Iterator[dict[str, Any]]:
+    """The status of each agent that has a socket in ``directory``, from before it got
+    ``request``. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         for path in sorted(directory.iterdir()):
-            if path.match("agent-*.sock") and (reply := _ask(path)):
+            if path.match("agent-*.sock") and (reply := _ask(path, request)):
                 yield json.loads(reply)
 
 
-def _ask(path: Path) -> bytes:
+def _ask(path: Path, request: bytes) -> bytes:
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(TIMEOUT_S)
         try:
             connection.connect(str(path))
             with connection.makefile("rb") as stream:
-                return stream.read()
+                status = stream.read()
+                if request:
+                    connection.sendall(request)
+                return status
         except (ConnectionError, FileNotFoundError):
             return b""  # That agent has stopped or was killed.
         except TimeoutError:
@@ -146,7 +158,7 @@ async def _serving(
         writer.transport.set_write_buffer_limits(0)  # So that nothing is unsent when it closes.
         with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
             async with asyncio.timeout(TIMEOUT_S):
-                writer.write(await respond(reader))
+                await respond(reader, writer)
                 await writer.drain()
 
     def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -37,9 +37,11 @@ from coord.app.waiting import WaitingResponder
 from coord.model.authorization import FIRST_USER, NO_USERS
 from coord.model.compiled import is_compiled
 from coord.model.errors import ConfigError, StorageError
+from coord.node.access import NodeAccess
 from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, hello_after
 from coord.server import output
 from coord.server.accepting import Accepting
+from coord.server.http.monitoring import health
 from coord.store.datadir import former_cluster
 from coord.store.engine.file_system import kind_of
 from coord.store.engine.lmdb_kv import damage_of
@@ -216,14 +218,12 @@ class Application:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._on_loop_error)
         config = self._config
-        store = wiring.open_store(config, self._parts)
-        if store.rebuilt_because not in ("", NO_TREE_YET) and not store.is_empty():
-            log.warning("the tree was rebuilt", extra={"because": store.rebuilt_because})
+        store = self._open_store()
         self._listen_for_the_end(loop)
         self._feed_watchdog(loop)
         # Without a quorum, systemd would hold up the boot and the units ordered after this one.
         loop.call_later(REPORT_STARTED_WITHIN_S, self._notifier.tell, "READY=1")
-        self._notifier.tell("STATUS=waiting for a quorum")
+        self._notifier.follow(lambda: f"not ready: {self._wait_reason}")
         hello = wiring.hello_of(config, store)
         _log_addresses(config, hello)
         transport = wiring.make_transport(config, store, hello, self._parts, self._fatal, self._tls)
@@ -266,6 +266,7 @@ class Application:
             log.info("serving operators", extra={"socket": config.local.socket})
         _log_serving(config)
         http_server = await http_listener.start(config, node, listener, http, self._tls)
+        self._notifier.follow(lambda: health.summary(NodeAccess(node)))
         self._watch_readiness(loop, node)
         host.start_monitoring()
         await self._stop_asked.wait()
@@ -280,6 +281,13 @@ class Application:
         return OK
 
     # --- starting ---------------------------------------------------------------------------------
+
+    def _open_store(self) -> MemberStore:
+        self._notifier.show("opening the data directory")
+        store = wiring.open_store(self._config, self._parts)
+        if store.rebuilt_because not in ("", NO_TREE_YET) and not store.is_empty():
+            log.warning("the tree was rebuilt", extra={"because": store.rebuilt_because})
+        return store
 
     def _listen_for_the_end(self, loop: asyncio.AbstractEventLoop) -> None:
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -384,7 +392,6 @@ class Application:
 
     def _on_waiting(self, wait: Wait) -> None:
         self._wait_reason = wait.reason
-        self._notifier.tell(f"STATUS={wait.reason}")
         if wait.alarm:
             # The reason has no addresses, because the health probes show it without a login.
             initial = ",".join(map(str, self._config.cluster.initial))
@@ -410,7 +417,8 @@ class Application:
             "leader": int(node.raft.leader),
         }
         output.standard(output.STDOUT).write(json.dumps(line))
-        self._notifier.tell("READY=1", f"STATUS=in quorum, server {node.raft.leader} is the leader")
+        self._notifier.show(health.summary(NodeAccess(node)))
+        self._notifier.tell("READY=1")
         log.info("ready", extra={"leader": int(node.raft.leader), "term": int(node.raft.term)})
         if node.settings.lacks_users(node.store.machine.accounts):
             log.warning("%s: %s", NO_USERS, FIRST_USER)
@@ -469,6 +477,7 @@ class Application:
         self._end(code)
 
     def _end(self, code: int) -> None:
+        self._notifier.show("")
         logs.flush()
         self._parts.exit_now(code)
 
@@ -485,6 +494,7 @@ class Application:
         connections. Afterwards no request can reach the store."""
         self._deadline.start()
         self._notifier.tell("STOPPING=1")
+        self._notifier.follow(lambda: "stopping")
         listener.stop_accepting()
         if self._tls is not None:
             self._tls.drop_pending()
@@ -496,6 +506,7 @@ class Application:
     def has_ended(self) -> None:
         """Nothing is left to wait for."""
         self._deadline.cancel()
+        self._notifier.show("")
 
     def _on_stop_overdue(self) -> None:
         """On the timer's thread: the loop may be waiting for the disk."""

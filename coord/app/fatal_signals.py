@@ -2,12 +2,14 @@
 
 LMDB can fault or abort on a damaged file, and reading a mapped file faults if the disk fails. The
 handler writes the signal and the Python stacks to the corruption marker, which is the file
-``suspect`` (see ``coord.store.datadir.corruption_marker``).
+``suspect`` (see ``coord.store.datadir.corruption_marker``). It can write to one file only, so the
+next start copies the stacks to the log. systemd's watchdog also kills with such a signal, SIGABRT.
 """
 
 from __future__ import annotations
 
 import faulthandler
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +18,8 @@ from coord.app.disk_errors import unwritable
 from coord.model.errors import StorageError
 from coord.store.datadir import modes
 from coord.store.datadir.corruption_marker import CorruptionMarker
+
+log = logging.getLogger(__name__)
 
 
 @contextmanager
@@ -34,6 +38,8 @@ def remembered(directory: Path) -> Iterator[CorruptionMarker]:
         raise StorageError(
             f"cannot write to the data directory {directory}: {error.strerror}"
         ) from error
+    if stacks := corruption_marker.stacks():
+        log.error("the previous process was killed by a fatal signal", extra={"exception": stacks})
     was_enabled = faulthandler.is_enabled()
     with file:
         faulthandler.enable(file)

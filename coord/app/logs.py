@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final, TextIO, cast
 
+from coord.app import journal
 from coord.model.text import printable, printable_json
 from coord.server import output
 
@@ -26,8 +27,11 @@ FLOOD_WINDOW_S: Final = 10.0
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """What was given as ``extra``."""
-    return {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    """What was given as ``extra``, and any traceback as ``exception``."""
+    fields = {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    if record.exc_info:
+        fields["exception"] = "".join(traceback.format_exception(*record.exc_info))
+    return fields
 
 
 def _time_of(record: logging.LogRecord) -> str:
@@ -52,8 +56,6 @@ class JsonFormatter(logging.Formatter):
             "event": record.getMessage(),
             **fields_of(record),
         }
-        if record.exc_info:
-            line["exception"] = "".join(traceback.format_exception(*record.exc_info))
         return printable_json(line, default=str)
 
 
@@ -68,15 +70,16 @@ class ConsoleFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """The line, and a traceback below it if there is one."""
         level = f"{record.levelname.lower():<8}"
-        fields = " ".join(f"{key}={_shown(value)}" for key, value in fields_of(record).items())
+        given = fields_of(record)
+        trace = given.pop("exception", "").rstrip()
+        fields = " ".join(f"{key}={_shown(value)}" for key, value in given.items())
         event = record.getMessage()
         if self._colour:
             level = f"\x1b[{_COLOURS[record.levelname]}m{level}\x1b[0m"
         if fields:
             event = f"{event:<{_EVENT_WIDTH}} {fields}"
         line = f"{_time_of(record)} {level} node-{self._node} {printable(event)}"
-        if record.exc_info:
-            trace = "".join(traceback.format_exception(*record.exc_info)).rstrip()
+        if trace:
             # Indented, so that a line break in an exception's message cannot forge an event.
             line += "".join(f"\n  {printable(part)}" for part in trace.split("\n"))
         return line
@@ -161,7 +164,8 @@ class LogHandler(logging.Handler):
         if self._dropped:
             fields = {"name": __name__, "levelname": "WARNING", "count": self._dropped}
             message = "log lines were dropped because standard error was blocked"
-            if self._out.write(self.format(logging.makeLogRecord({**fields, "msg": message}))):
+            line = self.format(logging.makeLogRecord({**fields, "msg": message}))
+            if self._out.write(journal.marked(line, "warning")):
                 self._dropped = 0
 
     def _write(self, record: logging.LogRecord) -> None:
@@ -171,7 +175,7 @@ class LogHandler(logging.Handler):
         except (TypeError, ValueError) as error:  # The arguments do not fit the message.
             line = printable(f"cannot format the log message {record.msg!r}: {error}")
         # No line may get ahead of the report of those that were dropped before it.
-        if self._dropped or not self._out.write(line):
+        if self._dropped or not self._out.write(journal.marked(line, record.levelname.lower())):
             self._dropped += 1
 
 

@@ -87,13 +87,17 @@ class LoopWatchdog:
             if self._beat_s != beat_s:
                 beat_s, polls = self._beat_s, 0
             elif polls >= BLOCKED_POLLS and self._is_disk():
-                log.error("event loop is blocked", extra={"cause": DISK_CAUSE})
+                self._report(DISK_CAUSE)
                 # The loop may have resumed and closed the socket.
                 with suppress(OSError, ConfigError):
                     asyncio.run(self._answer_probes(beat_s))
                 polls = 0
             elif polls == BLOCKED_POLLS:
-                log.error("event loop is blocked", extra={"cause": "unknown"})
+                self._report("unknown")
+
+    def _report(self, cause: str) -> None:
+        log.error("event loop is blocked", extra={"cause": cause})
+        self._notifier.show(f"not ready: the event loop is blocked; cause: {cause}")
 
     async def _answer_probes(self, beat_s: float) -> None:
         acceptors = self._make_acceptors()

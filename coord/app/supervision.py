@@ -1,14 +1,19 @@
-"""Sends readiness and watchdog notifications to systemd, and detects the parent process's exit."""
+"""Sends readiness, status and watchdog notifications to systemd, and detects the parent's exit."""
 
 from __future__ import annotations
 
-import contextlib
+import asyncio
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
+from coord.model.text import printable
+
 MICROSECONDS: Final = 1_000_000
+STATUS_INTERVAL_S: Final = 1.0
+_STATUS_CHARS_MAX: Final = 1_000
+"""systemd ignores a message of more than 4,096 bytes."""
 
 
 class Notifier:
@@ -17,6 +22,8 @@ class Notifier:
     def __init__(self, environment: Mapping[str, str], process_id: int) -> None:
         name = environment.get("NOTIFY_SOCKET", "")
         self._address = "\0" + name[1:] if name.startswith("@") else name
+        self._status = ""
+        self._refresh: asyncio.TimerHandle | None = None
         watched = environment.get("WATCHDOG_PID", "") in ("", str(process_id))
         interval = environment.get("WATCHDOG_USEC", "")
         self.watchdog_s: float | None = None
@@ -24,16 +31,36 @@ class Notifier:
         if self._address and watched and interval.isdigit() and int(interval) > 0:
             self.watchdog_s = int(interval) / MICROSECONDS / 2
 
-    def tell(self, *lines: str) -> None:
-        """Send a state such as ``READY=1``. A supervisor that is gone is not our concern."""
+    @property
+    def is_supervised(self) -> bool:
+        """Whether a supervisor has asked for notifications."""
+        return bool(self._address)
+
+    def tell(self, *lines: str) -> bool:
+        """Send a state such as ``READY=1``. Returns False if no supervisor took it."""
         if not self._address:
-            return
-        with (
-            contextlib.suppress(OSError),
-            socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out,
-        ):
-            out.setblocking(False)  # The queue of a supervisor that hangs fills up.
-            out.sendto("\n".join(lines).encode(), self._address)
+            return False
+        try:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out:
+                out.setblocking(False)  # The queue of a supervisor that hangs fills up.
+                out.sendto("\n".join(lines).encode(), self._address)
+        except OSError:
+            return False
+        return True
+
+    def show(self, status: str) -> None:
+        """Set the line in ``systemctl status``. It stays there after the process has ended."""
+        if status != self._status and self.tell(f"STATUS={printable(status)[:_STATUS_CHARS_MAX]}"):
+            self._status = status
+
+    def follow(self, describe: Callable[[], str]) -> None:
+        """Show ``describe()`` from now on. It is polled, so no change of state can be forgotten."""
+        if self._refresh is not None:
+            self._refresh.cancel()
+        if self.is_supervised:
+            self.show(describe())
+            loop = asyncio.get_running_loop()
+            self._refresh = loop.call_later(STATUS_INTERVAL_S, self.follow, describe)
 
 
 def parent_has_ended(descriptor: int) -> bool:

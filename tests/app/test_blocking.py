@@ -77,8 +77,9 @@ def watched(tmp_path, monkeypatch):
     started = []
     with socket.create_server(("127.0.0.1", 0)) as sock:
 
-        def start(is_disk):
-            watchdog = loop_watchdog.LoopWatchdog(config, sock, dict, Notifier({}, 0), is_disk)
+        def start(is_disk, **environment):
+            notifier = Notifier(environment, 0)
+            watchdog = loop_watchdog.LoopWatchdog(config, sock, dict, notifier, is_disk)
             started.append(watchdog)
             watchdog.start()
             return sock.getsockname()[1]
@@ -118,3 +119,14 @@ def test_a_loop_that_hangs_for_another_reason_is_not_called_alive(watched):
     assert asked.wait(30)
     with pytest.raises(TimeoutError):
         probe(port, "/livez", timeout_s=0.3)
+
+
+@pytest.mark.parametrize("is_disk", [True, False])
+def test_a_blocked_loop_replaces_the_status_line(watched, tmp_path, is_disk):
+    """The loop cannot withdraw its own "in quorum"."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        systemd.bind(str(tmp_path / "notify"))
+        systemd.settimeout(60)
+        watched(lambda: is_disk, NOTIFY_SOCKET=systemd.getsockname())
+
+        assert systemd.recv(4_096).startswith(b"STATUS=not ready: the event loop is blocked")

@@ -356,12 +356,13 @@ def test_sighup_does_not_start_a_pods_kill_timer(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("systemd-analyze")
-@pytest.mark.parametrize("name", ["coord.service", "coord-agent.service"])
+@pytest.mark.parametrize("name", sorted(it.name for it in UNIT.parent.iterdir()))
 def test_systemd_takes_the_unit(name: str, tmp_path: Path) -> None:
     """Every directive is one it knows; the program is another one, which is there."""
     text = UNIT.with_name(name).read_text(encoding="utf-8")
     command = "serve" if name == UNIT.name else "agent"
-    assert f"ExecStart=/opt/coord/bin/coord {command} " in text
+    key = "ExecStop=-" if name == "coord-drain.service" else "ExecStart="
+    assert f"{key}/opt/coord/bin/coord {command} " in text
     unit = tmp_path / name
     unit.write_text(text.replace("/opt/coord/bin/coord", "/bin/true"))
     assert not accepted("systemd-analyze", "verify", "--man=no", str(unit))

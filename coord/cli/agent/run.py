@@ -17,22 +17,22 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from coord.agent import monitoring
+from coord.agent import monitoring, register
 from coord.agent.shell import RETRY_S
 from coord.agent.state import state_directory
-from coord.agent.supervisor import Supervisor
+from coord.agent.supervisor import NamedTask, Supervisor
 from coord.agent.tasks import Metric
 from coord.app.supervision import Notifier
 from coord.cli.agent import config
 from coord.cli.agent.runner import client_warnings, connection_log, export_connection, printer
-from coord.cli.agent.status import status_command
+from coord.cli.agent.status import deregister_command, status_command
 from coord.cli.common import context, credentials, output
 from coord.cli.common.signals import Signals, signals
 from coord.model.errors import ConfigError, CoordError
 from coord_client import Client, ConnectionState
 
 
-@click.group("agent", invoke_without_command=True, subcommand_metavar="[status]")
+@click.group("agent", invoke_without_command=True, subcommand_metavar="[status|deregister]")
 @click.option(
     "--config",
     "file",
@@ -64,6 +64,9 @@ def agent_command(file: Path | None, check: bool, **options: Any) -> None:
     """
     ctx = click.get_current_context()
     if ctx.invoked_subcommand:
+        is_narrowed = check or ctx.get_parameter_source("file") is ParameterSource.COMMANDLINE
+        if ctx.invoked_subcommand == "deregister" and is_narrowed:
+            raise click.UsageError("deregister acts on all agents: omit --config and --check")
         ctx.default_map = {"status": {"file": file, "as_json": options["as_json"]}}
         return
     if file is None:
@@ -91,6 +94,11 @@ def agent_command(file: Path | None, check: bool, **options: Any) -> None:
 
 agent_command.params += [config.METRICS_PARAM, *config.CONNECTION_PARAMS]
 agent_command.add_command(status_command)
+agent_command.add_command(deregister_command)
+
+
+def _registers(named: NamedTask) -> bool:
+    return named.task.run is register.run
 
 
 def _metrics_endpoint(found: config.Config) -> tuple[str, int] | None:
@@ -140,11 +148,13 @@ class _Agent:
                 await self._serve_metrics(_metrics_endpoint(self._config))
                 names = [each.name for each in self._config.tasks]
                 self._report("started", f"agent started: {', '.join(names)}", tasks=names)
+                self._notifier.follow(self._summary)
                 self._notifier.tell("READY=1")
                 while await arrived.get() == signal.SIGHUP and not arrived.has_stop:
                     await self._reload(arrived)
                 self._report("stopping", "stopping all tasks; a second signal cuts draining short")
                 self._notifier.tell("STOPPING=1")
+                self._notifier.follow(lambda: "stopping")
             finally:
                 await self._stop(arrived)
         if self._client.failure is not None:
@@ -163,6 +173,22 @@ class _Agent:
         hurrying.cancel()
         await self._serve_metrics(None)
         await self._status.aclose()
+        self._notifier.follow(lambda: "")
+
+    def _deregister(self) -> None:
+        running = [each.named for each in self._supervisor.tasks]
+        if any(map(_registers, running)):
+            self._report("deregistering", "stopping the register tasks on request, until a reload")
+            _ = self._supervisor.apply(self._client, [it for it in running if not _registers(it)])
+
+    def _summary(self) -> str:
+        """What ``coord agent status`` reports, in one line."""
+        agent = self._describe()
+        parts = ["connected" if agent["connected"] else "not connected"]
+        if agent["reload_error"]:
+            parts.append("the last reload failed")
+        tasks = sorted(agent["tasks"], key=lambda task: task["ok"])
+        return "; ".join([*parts, *(f"{task['name']}: {task['state']}" for task in tasks)])
 
     def _describe(self) -> dict[str, Any]:
         everyone = (*self._supervisor.tasks, *self._supervisor.stopping)
@@ -175,6 +201,7 @@ class _Agent:
             "connected": is_connected,
             "reload_error": self._reload_error,
             "ok": is_connected and all(status.ok for _, status in statuses),
+            "register_tasks": sum(_registers(each.named) for each in everyone),
             "tasks": [
                 {"name": name, "state": it.state, "ok": it.ok, "summary": it.summary}
                 for name, it in statuses
@@ -197,7 +224,7 @@ class _Agent:
         directory = state_directory()
         try:
             await self._status.enter_async_context(
-                monitoring.serving_status(directory, self._describe)
+                monitoring.serving_status(directory, self._describe, self._deregister)
             )
         except OSError as error:
             text = (

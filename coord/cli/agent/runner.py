@@ -10,13 +10,13 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
 from coord.agent.failover.session import OPEN_CLIENT
 from coord.agent.tasks import CONNECTION_VARIABLES, Event, Report, Task
+from coord.app import journal
 from coord.cli.common import context, output, tls
 from coord.cli.common.signals import Signals, signals
 from coord.model.errors import CoordError
@@ -184,19 +184,21 @@ def printer(as_json: bool, task: str | None = None) -> Report:
             head = {"time": now.replace(" ", "T"), "level": event.level, "event": event.name}
             head |= {"task": task} if task else {}
             line = {**head, "message": event.message, **event.fields, **head}
-            write(printable_json(line, separators=(",", ":")))
+            write(printable_json(line, separators=(",", ":")), event.level)
         else:
             source = f"[{task}] " if task else ""
             level = "warning: " if event.level == "warning" else ""
-            write(printable(f"{now} {source}{level}{event.message}"))
+            write(printable(f"{now} {source}{level}{event.message}"), event.level)
 
     return Report(show)
 
 
-def _line_writer(stream: TextIO | None) -> Callable[[str], object]:
+def _line_writer(stream: TextIO | None) -> Callable[[str, str], object]:
     """A blocked or closed pipe, or a full disk, must not stop the tasks that are being logged."""
     if stream not in (sys.__stdout__, sys.__stderr__) or stream is None:
-        return partial(click.echo, file=stream)  # It is closed, or the caller has replaced it.
-    background = standard(stream.fileno())
+        # It is closed, or the caller has replaced it.
+        return lambda line, _level: click.echo(line, file=stream)
+    descriptor = stream.fileno()
+    background = standard(descriptor)
     click.get_current_context().call_on_close(background.drain)
-    return background.write
+    return lambda line, level: background.write(journal.marked(line, level, descriptor))

@@ -1,19 +1,21 @@
-"""``coord agent status``: ask the agents on this host what their tasks are doing."""
+"""``coord agent status`` and ``deregister``: talk to the agents that run on this host."""
 
 from __future__ import annotations
 
 import os
+import time
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from coord.agent.monitoring import ask_agents
+from coord.agent.monitoring import DEREGISTER, ask_agents
 from coord.agent.state import state_directory
 from coord.cli.common import exits, output
 
 SERVICE_DIRECTORY: Final = Path("/var/lib/coord-agent")
 """The state directory of the shipped systemd unit."""
+_POLL_S: Final = 0.1
 
 
 class _NoAgentError(click.ClickException):
@@ -49,13 +51,26 @@ def status_command(file: Path | None, as_json: bool) -> None:
     ctx.exit(0 if all(agent["ok"] for agent in agents) else 1)
 
 
-def _find(file: Path | None) -> list[dict[str, Any]]:
+@click.command("deregister")
+def deregister_command() -> None:
+    """Drain and stop the register tasks of all agents on this host.
+
+    It returns when they have stopped. Other tasks keep running, and a reload starts the register
+    tasks again. Under systemd, coord-drain.service runs this command when the host shuts down.
+    The exit code is 69 if no agent answers.
+    """
+    while any(agent.get("register_tasks") for agent in _find(None, DEREGISTER)):
+        time.sleep(_POLL_S)
+    output.echo("all register tasks have stopped")
+
+
+def _find(file: Path | None, request: bytes = b"") -> list[dict[str, Any]]:
     directories = list(dict.fromkeys((state_directory(), SERVICE_DIRECTORY)))
     agents: list[dict[str, Any]] = []
     refusals = ""
     for directory in directories:
         try:
-            agents += ask_agents(directory)
+            agents += ask_agents(directory, request)
         except PermissionError:
             refusals += f"; permission to use {directory} was denied"
         except (OSError, ValueError) as error:

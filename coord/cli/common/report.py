@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from coord.app import journal
 from coord.model import errors
 from coord.model.authorization import NO_USERS
 from coord.model.error_text import describe
@@ -32,16 +33,20 @@ def error(failure: errors.CoordError) -> None:
     """Print ``failure`` on the error stream, as JSON if the command was asked for JSON."""
     context = click.get_current_context(silent=True)
     if context is not None and context.find_root().meta.get("coord.json"):
-        click.echo(printable_json({"error": as_json(failure)}), err=True)
+        _print(printable_json({"error": as_json(failure)}))
         return
     message = describe(failure) or (type(failure).__doc__ or "").partition("\n")[0]
     # Only errors about local files and settings have line breaks of their own.
     is_local = isinstance(failure, errors.ConfigError | errors.StorageError)
     message = printable(message, keep="\n" if is_local else "")
-    click.echo(f"{click.style('coord:', fg='red')} {message}", err=True)
+    _print(f"{click.style('coord:', fg='red')} {message}")
     hint = hint_for(failure)
     if hint:
-        click.echo(f"       {hint}", err=True)
+        _print(f"       {hint}")
+
+
+def _print(text: str) -> None:
+    click.echo(journal.marked(text, "error"), err=True)
 
 
 def as_json(failure: errors.CoordError) -> dict[str, object]:

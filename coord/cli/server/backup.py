@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 import click
 
+from coord.app import journal
 from coord.cli.common import context, credentials, exits, output, report
 from coord.cli.common.arguments import DurationType
 from coord.cli.common.context import Target
@@ -230,7 +231,8 @@ def _repeat(job: _Job, every_s: float) -> NoReturn:
             if job.target.as_json:
                 report.error(error)
             now, wait = output.moment(int(time.time() * 1_000)), output.elapsed(wait_s * 1_000)
-            job.reporter.note(f"{now} backup failed, retrying in {wait}: {describe(error)}")
+            text = f"{now} backup failed, retrying in {wait}: {describe(error)}"
+            job.reporter.note(journal.marked(text, "warning"))
         else:
             if failures:
                 job.reporter.note(f"backups work again; failed attempts: {failures}")

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from coord import config as configuration
+from coord.app import journal
 from coord.model.errors import ConfigError, StorageError
 from coord.model.text import printable
 
@@ -74,7 +75,7 @@ _EXIT_CODES: Final = """\
 Exit codes:
   0   stopped on request
   65  the data is a copy, or belongs to another cluster or a newer version
-  69  a port is in use
+  69  a port is in use; under systemd, also an address or certificate that is not valid now
   70  internal error
   74  disk failure or damaged data
   75  the data directory is in use
@@ -138,6 +139,7 @@ def serve_command(*, check: bool, **values: Any) -> None:
     # The loop's clock starts ticking for the whole cluster here: what a node does not need to
     # start (HTTP, tables, colours) is imported elsewhere.
     from coord.app.failures import exit_code_of
+    from coord.app.supervision import Notifier
 
     try:
         config = config_of(values)
@@ -151,8 +153,10 @@ def serve_command(*, check: bool, **values: Any) -> None:
             return
         code = _run(config)
     except (ConfigError, StorageError) as error:
-        click.echo(printable(f"coord serve: {error}", keep="\n"), err=True)
-        code = exit_code_of(error)
+        message = printable(f"coord serve: {error}", keep="\n")
+        click.echo(journal.marked(message, "error"), err=True)
+        is_supervised = not check and Notifier(os.environ, os.getpid()).is_supervised
+        code = exit_code_of(error, is_supervised=is_supervised)
     sys.stdout.flush()
     sys.exit(code)
 

@@ -39,6 +39,14 @@ class CorruptionMarker:
             )
         return line
 
+    def stacks(self) -> str:
+        """The report of the last fatal signal, with each thread's stack; "" if there is none."""
+        try:
+            _, found, report = self.path.read_text("utf-8", "replace").rpartition(_SIGNAL)
+        except OSError:
+            return ""
+        return found and found + report
+
     def note(self, reason: str) -> None:
         """Record and sync a reason, unless there is one already. Disk errors are ignored."""
         if self.reason():

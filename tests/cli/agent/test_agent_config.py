@@ -1,4 +1,4 @@
-"""The agent's file, its process and its systemd unit."""
+"""The agent's file and its process."""
 
 from __future__ import annotations
 
@@ -206,17 +206,6 @@ async def test_reload_and_stop(coord_cluster, tmp_path):
         if agent.returncode is None:
             agent.kill()
         await agent.communicate()
-
-
-@pytest.mark.needs("systemd-analyze")
-def test_systemd_accepts_the_unit(tmp_path):
-    """systemd-analyze knows every directive."""
-    unit = tmp_path / "coord-agent.service"
-    text = (ROOT / "deploy" / "systemd" / unit.name).read_text()
-    unit.write_text(text.replace("/opt/coord/bin/coord", "/bin/true"))
-    run = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=False)
-
-    assert (run.returncode, run.stdout, run.stderr) == (0, b"", b"")
 
 
 def test_the_local_socket_is_the_default_of_hosts(load, monkeypatch):

@@ -53,6 +53,13 @@ def report(node: NodeAccess) -> dict[str, Any]:
     }
 
 
+def summary(node: NodeAccess) -> str:
+    """The verdict of /readyz in one line."""
+    if failed := next((check for check in readiness(node) if not check.is_ok), None):
+        return f"not ready: {failed.says}"
+    return f"in quorum, server {node.condition().leader} is the leader"
+
+
 def _serving(node: NodeAccess) -> Check:
     if node.gateway.draining:
         return Check("serving", False, "the server is stopping and disconnecting its clients")
