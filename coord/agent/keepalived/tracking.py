@@ -15,7 +15,7 @@ from coord.agent.shell import find_program
 _DELAY_MAX_S: Final = 10
 """A longer delay that keepalived does not have is reported as a risk."""
 _DEFINITIONS: Final = {"track_script": "vrrp_script", "track_process": "vrrp_track_process"}
-_KEEPALIVED_RUNS: Final = "read pid < /run/keepalived.pid && test -d /proc/$pid"
+_KEEPALIVED_RUNS: Final = "read pid < /run/keepalived.pid && grep -q keepalived /proc/$pid/cmdline"
 """keepalived removes its virtual servers when it stops, and VRRP then moved every instance.
 `systemctl is-active` would time out, and cause a failover, while systemd is busy."""
 _WEIGHT: Final = (

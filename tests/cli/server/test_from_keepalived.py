@@ -378,6 +378,20 @@ def test_only_a_director_depends_on_keepalived(run, servers):
     assert ("keepalived" in table.get("check_cmd", "")) == bool(servers)
 
 
+@pytest.mark.skipif(not Path("/proc/self").exists(), reason="the check reads /proc")
+@pytest.mark.parametrize(("name", "passes"), [("/usr/sbin/keepalived", True), ("other", False)])
+def test_another_process_with_keepaliveds_id_does_not_pass(run, name, passes):
+    """A keepalived that was killed leaves its pid file behind."""
+    check = tomllib.loads(run(INSTANCE.format("") + LVS).stdout)["vip"][0]["check_cmd"]
+    words = [name, "-c", "echo $$; read line"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(words, executable="/bin/sh", stdin=pipe, stdout=pipe) as process:
+        Path("keepalived.pid").write_bytes(process.stdout.readline())
+        code = subprocess.call(["/bin/sh", "-c", check.replace("/run/", "")])
+
+    assert (code == 0) == passes
+
+
 @pytest.mark.parametrize(("lines", "is_noted"), [("nopreempt", True), ("", False)])
 def test_nopreempt_has_a_note(run, lines, is_noted):
     """After a partition, keepalived returns to the higher priority, and the agent does not."""
