@@ -139,7 +139,8 @@ def _ask(path: Path, request: bytes) -> bytes:
             with connection.makefile("rb") as stream:
                 status = stream.read()
                 if request:
-                    connection.sendall(request)
+                    with contextlib.suppress(ConnectionError):  # Older agents read nothing.
+                        connection.sendall(request)
                 return status
         except (ConnectionError, FileNotFoundError):
             return b""  # That agent has stopped or was killed.

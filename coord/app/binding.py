@@ -8,7 +8,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from coord.app.failures import NotYetError, PortTakenError
+from coord.app.failures import PortTakenError
 from coord.model.errors import ConfigError
 from coord.node.peers.transport import split_address
 
@@ -21,7 +21,7 @@ def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False
     """A bound socket that does not listen yet: a client that comes early is refused, not ignored.
 
     With ``any_port``, a free port is bound instead, so only the host is checked.
-    Raises PortTakenError, NotYetError if the address is not this machine's, or ConfigError.
+    Raises PortTakenError, or ConfigError if the address is not this machine's.
     """
     host, port = split_address(address)
     if any_port:
@@ -30,7 +30,7 @@ def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except socket.gaierror as error:
         reason = error.strerror or error
-        raise NotYetError(f"{purpose} address {address}: {host!r}: {reason}") from error
+        raise ConfigError(f"{purpose} address {address}: {host!r}: {reason}") from error
     except UnicodeError as error:  # Python checks the labels of a name before it resolves it.
         raise ConfigError(f"{purpose} address {address}: not a valid host name") from error
     family, kind, protocol, _, sockaddr = min(found, key=lambda each: each[0] != socket.AF_INET)
@@ -65,7 +65,7 @@ def explained(error: OSError, address: str, purpose: str, node_id: int = 0) -> C
         )
     if error.errno == errno.EADDRNOTAVAIL:
         question = f"is this host really server {node_id}? If so, " if node_id else ""
-        return NotYetError(
+        return ConfigError(
             f"{purpose} address {address} is not a local address: {question}listen on a local"
             " address and advertise this one"
         )

@@ -31,10 +31,6 @@ class PortTakenError(ConfigError):
     exit_code = UNAVAILABLE
 
 
-class NotYetError(ConfigError):
-    """The settings may be right, on a host that still lacks its address, DNS or the time."""
-
-
 _CODES: Final[tuple[tuple[type[BaseException], int], ...]] = (
     (PortTakenError, UNAVAILABLE),
     (ConfigError, CONFIG),
@@ -47,10 +43,8 @@ _CODES: Final[tuple[tuple[type[BaseException], int], ...]] = (
 )
 
 
-def exit_code_of(error: BaseException, *, is_supervised: bool = False) -> int:
+def exit_code_of(error: BaseException) -> int:
     """What a supervisor should make of ``error``; anything unforeseen is our own fault."""
-    if is_supervised and isinstance(error, NotYetError):
-        return UNAVAILABLE  # systemd would not try again after CONFIG.
     for kind, code in _CODES:
         if isinstance(error, kind):
             return code

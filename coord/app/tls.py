@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from cryptography import x509
 
-from coord.app.failures import NotYetError
 from coord.app.revocations import RevocationFiles
 from coord.config.loader import tls_files
 from coord.model.errors import ConfigError
@@ -71,9 +70,9 @@ def load_credentials(config: Config) -> Credentials:
     chain = certificates.load_certificates(files.cert)
     own = chain[0]
     if now < own.not_valid_before_utc:
-        raise NotYetError(f"{files.cert} is not valid until {own.not_valid_before_utc:%F %T} UTC")
+        raise ConfigError(f"{files.cert} is not valid until {own.not_valid_before_utc:%F %T} UTC")
     if now > own.not_valid_after_utc:
-        raise NotYetError(f"{files.cert} expired on {own.not_valid_after_utc:%F %T} UTC")
+        raise ConfigError(f"{files.cert} expired on {own.not_valid_after_utc:%F %T} UTC")
     contexts = {
         "client": _server_contexts(files, config.tls.client_auth),
         "http": _server_contexts(files, config.tls.http_auth or config.tls.client_auth),

@@ -12,6 +12,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,11 @@ drain_time = 0.3
 schedule = "@daily"
 path = "/job"
 command = "true"
+[[render]]
+template = "keepalived"
+dest = "DEST"
+var = { service = "web", vip = "192.0.2.10" }
+coalesce = 0
 """
 
 
@@ -153,12 +159,16 @@ def test_a_mistake_is_logged_and_not_retried(systemd, tmp_path, unit, command):
     assert not restarts(unit, CliRunner().invoke(root, [command, "--wrong"]).exit_code)
 
 
-def test_an_address_that_the_host_lacks_is_retried(systemd, serve):
+@pytest.mark.parametrize(
+    ("flag", "reason"),
+    [("--client=192.0.2.1:4000", "not a local address"), ("--tls-dir=/missing", "does not exist")],
+)
+def test_what_the_host_lacks_is_retried(systemd, serve, flag, reason):
     """It may arrive later in the boot. Without systemd, it is a configuration error."""
-    words = [*serve, "--client=192.0.2.1:4000"]
+    words = [*serve, flag]
 
     assert restarts("coord", systemd.start(*words).wait(60))
-    assert "not a local address" in systemd.warnings()
+    assert reason in systemd.warnings()
     del systemd.variables["NOTIFY_SOCKET"]
     assert systemd.start(*words).wait(60) == 78
 
@@ -184,9 +194,11 @@ def test_files_that_root_left_are_given_to_the_server(tmp_path):
 @pytest.fixture
 def agent(systemd, coord_cluster, tmp_path):
     """An agent that has registered its instance."""
-    (tmp_path / "agent.toml").write_text(f"hosts = '{coord_cluster.hosts}'{TASKS}")
+    tasks = TASKS.replace("DEST", str(tmp_path / "lvs.conf"))
+    (tmp_path / "agent.toml").write_text(f"hosts = '{coord_cluster.hosts}'{tasks}")
     process = systemd.start("agent", "--config", tmp_path / "agent.toml")
     systemd.wait_status("connected.*register web: healthy.*")
+    wait_until((tmp_path / "lvs.conf").exists)
     return process
 
 
@@ -215,12 +227,33 @@ def test_a_shutdown_drains_before_the_services_stop(systemd, agent, monkeypatch,
 
     assert run(root, setting("coord-drain", "Service", "ExecStop")[1:]).exit_code == 0
 
+    # A director still has the address, and starts on this file after the reboot.
+    assert re.search(r"127.0.0.1 80 {\s+weight 1", (tmp_path / "lvs.conf").read_text())
     tasks = run(root, ["agent", "status"]).stdout.splitlines()[2:]
     assert [line.split()[0] for line in tasks] == ["cron"]
     systemd.wait_status("connected; cron /job: scheduled")
     agent.send_signal(signal.SIGHUP)
     systemd.wait_status(".*register web: healthy.*")
     assert re.search(r"(?s)draining.*deregistered", systemd.journal.read_text())
+
+
+def test_an_agent_that_cannot_deregister_is_named(systemd, monkeypatch):
+    """An agent of 0.4.0 sends its status and reads nothing. It was reported as missing."""
+    directory = Path(systemd.variables["STATE_DIRECTORY"])
+    monkeypatch.setattr("coord.cli.agent.status.SERVICE_DIRECTORY", directory)
+
+    def answer():
+        with listener.accept()[0] as connection:
+            connection.sendall(b'{"pid": 7}')
+
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(directory / "agent-old.sock"))
+        listener.listen()
+        threading.Thread(target=answer, daemon=True).start()
+        result = CliRunner(env=systemd.variables).invoke(root, ["agent", "deregister"])
+
+    assert result.exit_code == 69
+    assert "agent 7 is too old" in result.stderr
 
 
 def test_a_failed_scheduled_backup_is_a_warning(systemd, tmp_path):

@@ -13,7 +13,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from coord import config
-from coord.app.failures import exit_code_of
 from coord.app.tls import ServerTls
 from coord.model.errors import ConfigError
 from coord.tls.certificates import load_certificates, subject_of
@@ -132,12 +131,3 @@ def test_subjects_are_written_as_java_writes_them(pki):
     expected = r"1.2.840.113549.1.9.1=#1603614062,CN=x\=y\, Zoë,OU=\ a\ ,O=acme,C=DE"
     assert subject_of(Certificate) == expected
     assert subject_of(load_certificates(pki.client() / "tls.crt")[0]) == "CN=alice"
-
-
-@pytest.mark.parametrize("age_days", [-2, 40])
-def test_systemd_retries_a_certificate_that_is_not_valid_now(pki, age_days):
-    """Later in the boot, the clock may be set or the certificate renewed."""
-    with pytest.raises(ConfigError) as caught:
-        ServerTls(configured(pki.server(age_days=age_days)))
-
-    assert [exit_code_of(caught.value, is_supervised=it) for it in (False, True)] == [78, 69]

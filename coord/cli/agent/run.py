@@ -178,8 +178,12 @@ class _Agent:
     def _deregister(self) -> None:
         running = [each.named for each in self._supervisor.tasks]
         if any(map(_registers, running)):
-            self._report("deregistering", "stopping the register tasks on request, until a reload")
-            _ = self._supervisor.apply(self._client, [it for it in running if not _registers(it)])
+            text = "stopping the register and render tasks on request, until a reload"
+            self._report("deregistering", text)
+            # A load balancer that registers its own servers would otherwise render a file without
+            # any, while it still has the address, and start on that file after the reboot.
+            rest = [it for it in running if not (_registers(it) or it.name.startswith("render "))]
+            _ = self._supervisor.apply(self._client, rest)
 
     def _summary(self) -> str:
         """What ``coord agent status`` reports, in one line."""

@@ -55,12 +55,16 @@ def status_command(file: Path | None, as_json: bool) -> None:
 def deregister_command() -> None:
     """Drain and stop the register tasks of all agents on this host.
 
-    It returns when they have stopped. Other tasks keep running, and a reload starts the register
-    tasks again. Under systemd, coord-drain.service runs this command when the host shuts down.
-    The exit code is 69 if no agent answers.
+    It returns when they have stopped. The render tasks of such an agent stop too, and leave their
+    files as they are. A reload starts both kinds again. Under systemd, coord-drain.service runs
+    this command when the host shuts down. Run it as the agent's user, or as root for the systemd
+    service. The exit code is 69 if no agent answers, or one is too old for this command.
     """
-    while any(agent.get("register_tasks") for agent in _find(None, DEREGISTER)):
+    while (agents := _find(None, DEREGISTER)) and any(it.get("register_tasks") for it in agents):
         time.sleep(_POLL_S)
+    for agent in agents:
+        if "register_tasks" not in agent:
+            raise _NoAgentError(f"agent {agent['pid']} is too old to deregister; stop it instead")
     output.echo("all register tasks have stopped")
 
 

@@ -75,7 +75,7 @@ _EXIT_CODES: Final = """\
 Exit codes:
   0   stopped on request
   65  the data is a copy, or belongs to another cluster or a newer version
-  69  a port is in use; under systemd, also an address or certificate that is not valid now
+  69  a port is in use; under systemd, also an address or file that cannot be used now
   70  internal error
   74  disk failure or damaged data
   75  the data directory is in use
@@ -138,9 +138,10 @@ def serve_command(*, check: bool, **values: Any) -> None:
     """
     # The loop's clock starts ticking for the whole cluster here: what a node does not need to
     # start (HTTP, tables, colours) is imported elsewhere.
-    from coord.app.failures import exit_code_of
+    from coord.app.failures import CONFIG, UNAVAILABLE, exit_code_of
     from coord.app.supervision import Notifier
 
+    may_pass = False
     try:
         config = config_of(values)
         if check:
@@ -151,12 +152,16 @@ def serve_command(*, check: bool, **values: Any) -> None:
                 click.echo(printable(f"warning: {problem}"), err=True)
             click.echo("the configuration is valid")
             return
+        # The settings are valid. An address, a certificate, disk space or the right time may yet
+        # arrive, and systemd would not try again after CONFIG.
+        may_pass = Notifier(os.environ, os.getpid()).is_supervised
         code = _run(config)
     except (ConfigError, StorageError) as error:
         message = printable(f"coord serve: {error}", keep="\n")
         click.echo(journal.marked(message, "error"), err=True)
-        is_supervised = not check and Notifier(os.environ, os.getpid()).is_supervised
-        code = exit_code_of(error, is_supervised=is_supervised)
+        code = exit_code_of(error)
+        if code == CONFIG and may_pass:
+            code = UNAVAILABLE
     sys.stdout.flush()
     sys.exit(code)
 
