@@ -17,11 +17,11 @@ from dataclasses import dataclass
 from typing import Final, Self
 from urllib.parse import quote, unquote, urlsplit
 
-from coord.agent.jobs.holding import finish
 from coord.agent.shell import SHELL, kill_group, lists_processes, shell_environment
 from coord.model.errors import BadArgumentsError, ConfigError
 from coord.model.instances import parse_endpoint
 from coord.model.text import printable
+from coord_client.work import finish
 
 INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 2.0

@@ -16,13 +16,14 @@ from xml.etree import ElementTree as ET
 from coord.agent.failover import watchdog
 from coord.agent.failover.election import Resource, ResourceError
 from coord.agent.jobs.guardian import now
-from coord.agent.jobs.holding import finish, hold_environment
+from coord.agent.jobs.holding import hold_environment
 from coord.agent.jobs.job import inherited_environment
 from coord.agent.shell import kill_group
 from coord.agent.tasks import connection_environment
 from coord.model.errors import ConfigError
 from coord.model.user_input import parse_duration_s
 from coord_client.recipes.sequence import first_of
+from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.tasks import Report

@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coord.agent.checks import Check, Monitor
-from coord.agent.jobs.holding import finish, run_job
+from coord.agent.jobs.holding import run_job
 from coord.agent.jobs.job import inherited_environment
 from coord.agent.tasks import Metric, Report, Status
 from coord.model import errors
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord.model.paths import check_path
 from coord_client import Client, ConnectionState, Service
+from coord_client.work import finish
 
 DRAIN_S: Final = 5.0
 GRACE_S: Final = 10.0

@@ -13,9 +13,7 @@ from typing import Final
 from coord.agent.jobs.holding import hold_environment, run_job
 from coord.agent.jobs.job import inherited_environment
 from coord.agent.tasks import Metric, Report, Status, connection_environment
-from coord.model.errors import (
-    ConfigError,
-)
+from coord.model.errors import ConfigError
 from coord.model.recipes import ForeignPathError
 from coord_client import Client, ConnectionState
 from coord_client.recipes.hold import Hold

@@ -13,7 +13,6 @@ from coord.agent.failover.election import EXPIRY_GRACE_S, Election, Resource, Re
 from coord.agent.failover.outage import Tenure
 from coord.agent.failover.record import Record
 from coord.agent.failover.takeover import Outages, Takeover
-from coord.agent.jobs.holding import finish
 from coord.agent.tasks import Metric, Status
 from coord.model import errors
 from coord.model.errors import ConfigError, CoordError
@@ -22,6 +21,7 @@ from coord.model.recipes import HOLDER
 from coord_client import ConnectionState
 from coord_client.recipes import LeaderElection
 from coord_client.recipes.sequence import first_of
+from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.failover.commands import Commands

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from coord.agent.jobs.job import Job
-from coord_client.work import finish as finish  # noqa: PLC0414
+from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord_client.recipes import Hold

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from coord.agent.failover.election import ResourceError
 from coord.agent.failover.watchdog import Watchdog
-from coord.agent.jobs.holding import finish
 from coord.agent.shell import find_program
+from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.vip.settings import Binding
