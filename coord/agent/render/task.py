@@ -209,6 +209,8 @@ class _Renderer:
                 limits_s.append(RETRY_S)
             if self._wanted is not self.settings:
                 continue  # A rendering with the old settings may have cleared the wake-up.
+            if "sysctl_failed" in self._problems:
+                limits_s.append(RETRY_S)  # An operator may have set it.
             if self.error is not None:
                 is_rejected = isinstance(self.error, ConfigError)
                 limits_s.append(REJECTED_RETRY_S if is_rejected else RETRY_S)
@@ -277,9 +279,10 @@ class _Renderer:
         try:
             if ipvs.apply_setting(data):
                 self._report("sysctl_set", f"set {ipvs.SETTING}, {purpose}")
+            self._problems.pop("sysctl_failed", None)
         except OSError as error:
             message = f"cannot set {ipvs.SETTING}: {error.strerror}; set it with sysctl, {purpose}"
-            self._report.warning("sysctl_failed", message)
+            self._warn("sysctl_failed", message)
 
     @staticmethod
     async def write_together(renderers: list[_Renderer]) -> None:

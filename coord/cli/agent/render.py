@@ -31,6 +31,10 @@ class TemplatePath(click.Path):
 
     names = SHIPPED
 
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """In /etc, a shipped template's name is also that of a directory."""
+        return value if value in self.names else super().convert(value, param, ctx)
+
 
 class _RenderCommand(TaskCommand):
     reads_files = True

@@ -286,6 +286,13 @@ async def test_persistent_clients_leave_a_draining_server(client, tmp_path, monk
     setting.mkdir()
     assert await events("30") == ["sysctl_failed", "rendered"]
 
+    # The task must not be "current" while a drain would have no effect.
+    async with Renderer(client, Path("copy"), Path("out").read_text()) as renderer:
+        await until(lambda: Path("copy").exists() and renderer.state == "failing")
+        setting.rmdir()
+        setting.write_text("1\n")
+        await until(lambda: renderer.state == "current")
+
 
 @pytest.mark.parametrize(
     ("text", "message"),

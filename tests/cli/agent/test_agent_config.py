@@ -216,3 +216,13 @@ def test_the_local_socket_is_the_default_of_hosts(load, monkeypatch):
     assert load(WEB).target.hosts == "unix:/run/coord.sock"
     assert load(f"hosts = '127.0.0.1:2181'\n{WEB}").target.hosts == "127.0.0.1:2181"
     assert load(WEB, hosts="h:1").target.hosts == "h:1"
+
+
+def test_a_directory_does_not_hide_a_shipped_template(load, tmp_path, monkeypatch):
+    """Checking a director's file failed in /etc, which has the directory keepalived."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "prometheus").mkdir()
+
+    (named,) = load(RENDER.replace("t.j2", "prometheus")).tasks
+
+    assert named.task.settings.template == "prometheus"
