@@ -28,6 +28,7 @@ _VARIABLES: Final = (
 )
 """A variable of the keepalived template, its keywords, its values and keepalived's default."""
 _CHECKERS: Final = ("TCP_CHECK", "HTTP_GET", "SSL_GET", "SMTP_CHECK", "MISC_CHECK")
+_LVS_WEIGHT_MAX: Final = 2**31 - 1
 _PERSISTENCE_S: Final = 360
 _PERSISTENCE_MAX_S: Final = 31 * 86_400
 _KEEP: Final = "keep this block in keepalived.conf"
@@ -54,6 +55,7 @@ def lvs_tables(root: Statement, config_id: str) -> Iterator[tuple[str, str, Tabl
         if variables["balance"] == "sh":
             server.take("sh-fallback")  # The template always sets it.
         instances = dict(_instances(server, endpoint[1], is_nat=variables["forward"] == "NAT"))
+        _scale_weights(server, [*instances.values()])
         tag = _tag([*instances.values()], host)
         if not all(_connects(each) for each in instances.values() if "backup" not in each):
             variables["tcp_check"] = "no"
@@ -70,6 +72,15 @@ def lvs_tables(root: Statement, config_id: str) -> Iterator[tuple[str, str, Tabl
             # other. The template lists a server once.
             own = {"id": f"{host}-{table['id']}", "tag": tag}
             yield "register", " ".join(real.words), {"name": name, **table, **own}
+
+
+def _scale_weights(server: Statement, instances: list[Table]) -> None:
+    """LVS allows higher weights than an instance can have, but only their ratios matter."""
+    highest = max((each["weight"] for each in instances), default=0)
+    if highest > WEIGHT_MAX:
+        server.remark(f"its weights are scaled to the range 1 to {WEIGHT_MAX}", is_risk=False)
+        for each in instances:
+            each["weight"] = max(1, round(each["weight"] * WEIGHT_MAX / highest))
 
 
 def _tag(instances: list[Table], host: str) -> str:
@@ -129,11 +140,11 @@ def _variables(server: Statement) -> Table:
 
 def _instances(server: Statement, port: int, *, is_nat: bool) -> Iterator[tuple[Statement, Table]]:
     seen = set()
-    default_weight = server.number("weight", low=1, high=WEIGHT_MAX) or 1
+    default_weight = server.number("weight", low=1, high=_LVS_WEIGHT_MAX) or 1
     server.text("sorry_server")
     for real in [*server.find("real_server"), *server.find("sorry_server")[-1:]]:
         endpoint = _endpoint(real.words[1:], port)
-        weight = real.number("weight", high=WEIGHT_MAX)
+        weight = real.number("weight", high=_LVS_WEIGHT_MAX)
         if endpoint is None or endpoint in seen:
             real.omit("its address is invalid or repeated; correct or remove it")
             continue

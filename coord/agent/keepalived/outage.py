@@ -14,8 +14,9 @@ from coord.agent.vip.settings import Binding
 _RELEASE: Final = (
     "so a holder that loses the cluster may never learn of its successor; to prevent two primaries,"
     ' the table has on_outage = "release", which leaves no primary while the cluster is down; set'
-    ' "keep" on all hosts if they do hear each other\'s announcements, or two primaries do no harm'
+    ' "keep" on all hosts if two primaries do no harm'
 )
+_HEARD: Final = ", or if the hosts do hear each other's announcements"
 
 
 def on_outage(instances: list[Statement], bindings: list[Binding], without_arp: set[str]) -> str:
@@ -29,7 +30,7 @@ def on_outage(instances: list[Statement], bindings: list[Binding], without_arp: 
         return "keep"
     for line, reason in obstacles:
         report = line.remark if line.is_used else line.omit
-        report(f"{reason}, {_RELEASE}")
+        report(f"{reason}, {_RELEASE}{_HEARD if devices - without_arp else ''}")
     return "release"
 
 

@@ -157,11 +157,15 @@ _RISKS: Final = (
         ),
     ),
     (
-        {
-            "lvs_sync_daemon", "lvs_sync_daemon_interface", "lvs_timeouts", "lvs_flush",
-            "lvs_flush_on_stop", "lvs_flush_onstop",
-        },
-        "keep it in keepalived.conf, in global_defs and without the name of an instance",
+        {"lvs_sync_daemon", "lvs_sync_daemon_interface"},
+        (
+            "keep it in keepalived.conf as `lvs_sync_daemon DEVICE id NUMBER`, in global_defs and"
+            " with the same number on both hosts"
+        ),
+    ),
+    (
+        {"lvs_timeouts", "lvs_flush", "lvs_flush_on_stop", "lvs_flush_onstop"},
+        "keep it in keepalived.conf, in global_defs",
     ),
     (
         {

@@ -89,8 +89,8 @@ class Addresses(Resource):
         for (address, device), state in states.items():
             if _is_foreign(state):
                 raise ConfigError(
-                    f"{address.ip} is already configured on {device}; remove it from this host's"
-                    " network configuration, or from the program that holds it"
+                    f"{address.ip} is already configured on {device} by another program or the"
+                    " network configuration; coord can hold it only after that has given it up"
                 )
 
     def update(self, settings: VipSettings) -> None:

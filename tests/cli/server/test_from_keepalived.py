@@ -575,3 +575,14 @@ def test_the_samples_of_keepalived(run):
             assert _load(result), sample
 
     assert refused <= {".fwmark", ".virtual_server_group"}
+
+
+@pytest.mark.parametrize(("given", "scaled"), [((300, 100), [256, 85]), ((12_500, 1), [256, 1])])
+def test_high_weights_keep_their_ratio(run, given, scaled):
+    """A weight above 256 became 1, which sent the least traffic to the largest server."""
+    servers = "".join(
+        f"real_server 10.0.0.{n} 80 {{\nweight {w}\n}}\n" for n, w in enumerate(given, 1)
+    )
+    made = tomllib.loads(run(f"virtual_server 192.0.2.10 80 {{\n{servers}}}\n").stdout)
+
+    assert [each["weight"] for each in made["register"]] == scaled
