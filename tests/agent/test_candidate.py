@@ -223,14 +223,20 @@ async def test_a_failure_that_repeats_is_logged_once(join):
     assert [each.name for each in second.events] == ["failed", "campaigning"]
 
 
-async def test_candidates_do_not_yield_to_each_other_for_ever(join):
+async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch):
     """The record has the identity of the lower one, which does not know it as its own."""
+    # The handover to "high" takes "low" out of the queue for a moment. Only a host that would
+    # otherwise fence waits for it to return; any other may rightly lead without yielding.
+    monkeypatch.setattr(takeover, "CONFIRM_S", 3_600)
     first, low = await join("first"), await join("low", priority=50, keeps=True)
-    await join("high", priority=150, keeps=True)
+    high = await join("high", priority=150, keeps=True, fence_cmd="false")
     await first.client.set("/vip/active", Record("low", "old-name", "unknown").encode())
     await first.close()
 
-    await until(lambda: low.is_active)
+    await until(lambda: low.is_active, lambda: (low.events, high.events))
+    assert high.saw("yielding")
+    assert not low.saw("yielding")
+    assert not high.starts
 
 
 async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, monkeypatch):
