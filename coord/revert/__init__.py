@@ -1,5 +1,6 @@
 """The logic of a revert, shared by ``coord revert`` and the HTTP API. It does no I/O.
 
 ``past`` reads what has changed since a ``moment``, ``plan`` decides what happens to each znode,
-and ``writes`` turns the plan into conditional transactions.
+and ``writes`` turns the plan into conditional transactions. In place of ``past``, ``saved``
+compares the znodes with a copy of a subtree, and ``revisions`` reads what certain revisions did.
 """

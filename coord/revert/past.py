@@ -53,6 +53,8 @@ class Past:
     """Whether a read that was not recursive left something out."""
     first_change: int = 0
     """The revision of the first change in the subtree, if the read was recursive."""
+    kept: dict[str, str] = field(default_factory=dict)
+    """The znodes that must stay as they are even if they differ, each with the reason."""
 
 
 async def read_past(
@@ -61,9 +63,10 @@ async def read_past(
     moment: Moment,
     recursive: bool,
     on_page: Callable[[int], None],
+    until: int = 0,
 ) -> Past:
     """``on_page`` gets the number of znodes so far. Raises CompactedError, NoAuthError."""
-    scope = {"path": path, "recursive": recursive}
+    scope = {"path": path, "recursive": recursive, "until": until}
     cursor: dict[str, int] | None = {"since": moment.revision, "time_ms": moment.time_ms}
     past = Past()
     while cursor is not None:

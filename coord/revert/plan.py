@@ -9,16 +9,17 @@ from typing import Final, Literal, NamedTuple
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, WRITE, Acl
 from coord.model.errors import InvalidAclError, NoAuthError, TooLargeError
 from coord.model.limits import ACL_ID_BYTES_MAX, DATA_BYTES_MAX
-from coord.model.paths import parent_of
-from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS, is_lock_mark
+from coord.model.paths import name_of, parent_of
+from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS, is_lock_mark, is_reserved, kind_of
 from coord.model.sorting import sorted_in_steps
 from coord.model.steps import Steps
+from coord.model.work_queues import ITEM
 from coord.model.znode import CreateMode
 from coord.protocol.native.requests import SCHEMES
+from coord.revert.names import is_system, sequence_number
 from coord.revert.past import Changed, Past, State
 
 Action = Literal["create", "change", "replace", "delete", "skip"]
-_SYSTEM: Final = "/zookeeper/"
 
 
 class Item(NamedTuple):
@@ -39,6 +40,10 @@ class Plan:
     """By how much to advance sequence counters, beyond what the restored children add."""
     expiring: dict[str, State] = field(default_factory=dict)
     """Containers and TTL znodes that lose their last child, so that the server deletes them."""
+    differing: int = 0
+    """How many znodes ``only_missing`` skips because they exist with another value, ACL or type."""
+    jobs: int = 0
+    """How many of the created znodes are named like the items of a queue, and may run again."""
 
     @property
     def is_empty(self) -> bool:
@@ -58,14 +63,25 @@ class Plan:
         return min([root, *created], key=len), recursive or bool(created)
 
 
-def plan_revert(past: Past, root: str, *, recursive: bool, counters: bool) -> Steps[Plan]:
-    """Raises a RequestError if a znode cannot be restored exactly."""
+def plan_revert(
+    past: Past, root: str, *, recursive: bool, counters: bool, only_missing: bool = False
+) -> Steps[Plan]:
+    """Raises a RequestError if a znode cannot be restored exactly. With ``only_missing``, the only
+    actions are "create" and "skip"."""
+    plan = Plan()
     items: dict[str, Item] = {}
     for path, znode in past.znodes.items():
         yield
         item = _item(path, znode) if len(path) >= len(root) else None
-        if item is not None:
-            items[path] = item
+        if item is None or (only_missing and znode.then is None):
+            continue
+        if not (_protection(path, znode.then) or _protection(path, znode.now)):
+            if path in past.kept:
+                item = Item("skip", path, znode, past.kept[path])
+            elif only_missing and znode.now:
+                item = Item("skip", path, znode, "exists, but differs")
+                plan.differing += 1
+        items[path] = item
     if root in items and items[root].action == "create":
         for path, znode in past.znodes.items():
             if len(path) < len(root) and znode.now is None:
@@ -79,15 +95,19 @@ def plan_revert(past: Past, root: str, *, recursive: bool, counters: bool) -> St
         if items[path].action == "create" and parent and not _can_be_parent(path, parent, items):
             items[path] = items[path]._replace(action="skip", note="its parent is not restored")
     yield from _keep_undeletable(paths, items, recursive)
-    plan = Plan(expiring=(yield from _handle_emptied(past, root, items)))
+    plan.expiring = yield from _handle_emptied(past, root, items)
     for path in (yield from sorted_in_steps(list(items))):
         yield
         item = items[path]
         _check_writable(item)
         _check_permitted(item, items.get(parent_of(path)))
         plan.items.append(item)
+        plan.jobs += item.action == "create" and _is_job(path)
     if counters:
         plan.counters = yield from _counters(past, items)
+    if only_missing:
+        needed = yield from _needing_counters(past, items)
+        plan.counters = {path: by for path, by in plan.counters.items() if path in needed}
     return plan
 
 
@@ -133,7 +153,7 @@ def _protection(path: str, state: State | None) -> str:
     """Why a revert leaves this znode alone; empty if it does not."""
     if state is None:
         return ""
-    if f"{path}/".startswith(_SYSTEM):
+    if is_system(path):
         return "system znode"
     if state.mode.is_ephemeral:
         return "ephemeral znode"
@@ -142,9 +162,20 @@ def _protection(path: str, state: State | None) -> str:
     return "lock or election" if is_lock or data == MARKS["election"] else ""
 
 
+def _is_job(path: str) -> bool:
+    """Whether the name is that of an item in a queue of coord, kazoo, Curator or ZooKeeper."""
+    name = name_of(path)
+    is_named = name.startswith(("entry-", "queue-", "qn-")) or ITEM.fullmatch(name) is not None
+    return is_named and sequence_number(path) >= 0
+
+
 def _can_be_parent(child: str, parent: Changed, items: dict[str, Item]) -> bool:
     if parent.now is not None:
-        return not parent.now.mode.is_ephemeral
+        # A persistent znode with the name of a contender would block a lock for ever.
+        name = name_of(child)
+        contends = is_reserved(name) or kind_of(name) or sequence_number(child) >= 0
+        blocks = contends and _protection(parent_of(child), parent.now)
+        return not (parent.now.mode.is_ephemeral or blocks)
     item = items.get(parent_of(child))
     return item is not None and item.action == "create"
 
@@ -196,6 +227,7 @@ def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> Steps[dict
         if (
             then
             and is_ours
+            and path not in past.kept
             and (is_container or (then.mode, then.ttl_ms) != (now.mode, now.ttl_ms))
         ):
             note = "the server would delete the emptied container" if is_container else ""
@@ -263,6 +295,22 @@ def _counters(past: Past, items: dict[str, Item]) -> Steps[dict[str, int]]:
         if missing > 0 and not (is_empty and state.mode is CreateMode.CONTAINER):
             found[path] = missing
     return found
+
+
+def _needing_counters(past: Past, items: dict[str, Item]) -> Steps[set[str]]:
+    """The created znodes, and the parents of restored sequential znodes. Those may exist already,
+    if an earlier run was interrupted before it advanced the counter."""
+    needed = set()
+    for path, znode in past.znodes.items():
+        yield
+        is_created = path in items and items[path].action == "create"
+        if is_created:
+            needed.add(path)
+        parent, number = past.znodes.get(parent_of(path)), sequence_number(path)
+        is_ahead = parent and parent.now and number >= parent.now.stat.children_created
+        if (is_created and number >= 0) or (znode.then and znode.now and is_ahead):
+            needed.add(parent_of(path))
+    return needed
 
 
 _CREATING: Final = ("create", "replace")

@@ -76,6 +76,12 @@ def operations_in(write: rq.Write) -> int:
     return len(write.operations) if isinstance(write, rq.Multi) else 1
 
 
+def only_advances(write: rq.Write) -> bool:
+    """Whether a write only advances sequence counters, so that there is nothing to undo."""
+    operations = write.operations if isinstance(write, rq.Multi) else (write,)
+    return all(getattr(it, "path", "").endswith(f"/{SCRATCH}") for it in operations)
+
+
 def is_conflict(error: errors.CoordError) -> bool:
     """Whether a write failed because a znode is no longer as the plan found it."""
     codes = error.results if isinstance(error, errors.TransactionError) else (error.code,)

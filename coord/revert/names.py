@@ -1,0 +1,30 @@
+"""What a revert can tell from a path alone."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from coord.model.paths import ROOT, SEQUENCE_WIDTH, parent_of
+
+
+def is_within(path: str, root: str) -> bool:
+    """Whether ``path`` is ``root`` or one of its descendants."""
+    return root in (ROOT, path) or path.startswith(f"{root}/")
+
+
+def is_system(path: str) -> bool:
+    """Whether the znode belongs to the server."""
+    return is_within(path, "/zookeeper")
+
+
+def ancestors_of(path: str) -> Iterator[str]:
+    """From the parent up to the root."""
+    while path != ROOT:
+        path = parent_of(path)
+        yield path
+
+
+def sequence_number(path: str) -> int:
+    """The number at the end of a name that looks sequential, or -1."""
+    suffix = path[-SEQUENCE_WIDTH:]
+    return int(suffix) if suffix.isascii() and suffix.isdigit() else -1

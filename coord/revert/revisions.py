@@ -1,0 +1,79 @@
+"""Undoes certain revisions and nothing else, which is how a revert itself is undone.
+
+Going back to the revision before a revert would also undo what other clients have written since.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+from coord.model import requests as rq
+from coord.model.errors import BadArgumentsError
+from coord.model.limits import REVISION_MAX
+from coord.revert.moment import Moment
+from coord.revert.past import Past, read_past
+
+Span = tuple[int, int]
+"""The first and the last of some consecutive revisions."""
+
+
+def spans_of(revisions: Iterable[int]) -> list[Span]:
+    """Group ascending revisions."""
+    spans: list[Span] = []
+    for revision in revisions:
+        first = spans.pop()[0] if spans and spans[-1][1] == revision - 1 else revision
+        spans.append((first, revision))
+    return spans
+
+
+def format_spans(spans: Iterable[Span]) -> str:
+    """As in "53-55,58"."""
+    return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in spans)
+
+
+def parse_spans(text: str) -> list[Span]:
+    """The inverse of ``format_spans``. Raises ValueError."""
+    spans, previous = [], 1
+    for part in text.split(","):
+        match = re.fullmatch(r"([0-9]{1,20})(?:-([0-9]{1,20}))?", part.strip())
+        first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
+        if not previous < first <= last <= REVISION_MAX:
+            raise ValueError("write revisions above 1 in ascending order, as in 53 or 53-55,58")
+        spans.append((first, last))
+        previous = last
+    return spans
+
+
+async def read_revisions(
+    ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]],
+    path: str,
+    spans: Sequence[Span],
+    recursive: bool,
+    on_page: Callable[[int], None],
+) -> Past:
+    """As ``read_past``, for the znodes that these revisions changed. A znode that another revision
+    has changed afterwards is kept as it is."""
+    past = Past(since=spans[0][0] - 1)
+
+    async def read(since: int, until: int) -> Past:
+        known = len(past.znodes)
+        return await read_past(
+            ask, path, Moment(since), recursive, lambda count: on_page(known + count), until
+        )
+
+    gap_ends = [*(first - 1 for first, _ in spans[1:]), 0]
+    for (first, last), gap_end in zip(spans, gap_ends, strict=True):
+        own = await read(first - 1, last)
+        if own.until < last:
+            raise BadArgumentsError(f"revision {last} does not exist yet")
+        for changed, znode in own.znodes.items():
+            known = past.znodes.get(changed, znode)
+            past.znodes[changed] = known._replace(counter=max(known.counter, znode.counter))
+        past.parents |= own.parents
+        past.descendants_changed |= own.descendants_changed
+        others = await read(last, gap_end)
+        past.kept |= {it: "changed again since" for it in others.znodes if it in past.znodes}
+        past.until = others.until
+    return past

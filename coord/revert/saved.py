@@ -1,0 +1,108 @@
+"""Compares a saved subtree with the current znodes, at the same path or at another one.
+
+The subtree may come from another cluster, so its revisions and versions mean nothing here. Only
+values, ACLs and types are compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from coord.model.acl import ALL, CREATE, DELETE, OPEN, Acl
+from coord.model.errors import NoNodeError
+from coord.model.paths import ROOT, check_path, parent_of
+from coord.model.steps import Steps
+from coord.model.znode import CreateMode, Stat
+from coord.revert.names import ancestors_of, is_system, is_within, sequence_number
+from coord.revert.past import Changed, Past, State
+from coord.revert.plan import is_redacted
+
+_NEW_PARENT: Final = State(b"", Stat(*[0] * 11), OPEN, CreateMode.PERSISTENT, 0, ALL)
+
+
+class Saved(NamedTuple):
+    """The subtree at ``root`` and, optionally, its ancestors, by full path."""
+
+    root: str
+    znodes: Mapping[str, State]
+    is_export: bool = False
+    """An export records neither the types of znodes nor which znodes it has left out."""
+
+
+def compare(
+    saved: Saved, root: str, current: Mapping[str, State], *, same_cluster: bool = False
+) -> Steps[Past]:
+    """The input of ``plan_revert`` that makes ``root`` equal to ``saved``.
+
+    ``current`` holds whatever exists of the subtree at ``root`` and of its ancestors. The values
+    and ACLs of those ancestors are not used. Raises NoNodeError if ``saved`` lacks its own root,
+    and BadArgumentsError if a new path is invalid.
+    """
+    if saved.root not in saved.znodes:
+        raise NoNodeError(f"{saved.root} does not exist in the source")
+    wanted = yield from _moved(saved, root)
+    counters = yield from _counters_in_use(wanted)
+    past = Past()
+    for path in ancestors_of(root):
+        original = saved.znodes.get(path) if root == saved.root else None
+        wanted[path] = current.get(path) or original or _NEW_PARENT
+    for path in {**wanted, **current}:
+        yield
+        then, now = wanted.get(path), current.get(path)
+        counter = counters.get(path, 0)
+        if then and root == saved.root and (same_cluster or not now):
+            counter = then.stat.children_created
+        if then and now and then is not now:
+            then = _comparable(then, now, has_type=not saved.is_export)
+            if then.data is now.data is None and then.stat.data_length == now.stat.data_length:
+                past.kept[path] = "its value is too large to compare"
+        elif not then and saved.is_export:
+            past.kept[path] = "not in the export, which may be partial"
+        parent = current.get(parent_of(path))
+        permissions = (parent.granted if parent else ALL) & (CREATE | DELETE)
+        acl_changed = bool(then and now and then.acl != now.acl)
+        past.znodes[path] = Changed(then, now, acl_changed, counter, permissions)
+        if now and (now.ttl_ms or now.mode is CreateMode.CONTAINER):
+            past.parents[path] = now
+    return past
+
+
+def _moved(saved: Saved, root: str) -> Steps[dict[str, State]]:
+    moved = {}
+    for path, state in saved.znodes.items():
+        yield
+        if path == saved.root:
+            moved[root] = state
+        elif is_within(path, saved.root) and (root == saved.root or not is_system(path)):
+            new = root.removesuffix(ROOT) + path.removeprefix(saved.root.removesuffix(ROOT))
+            check_path(new)
+            moved[new] = state
+    return moved
+
+
+def _counters_in_use(znodes: Mapping[str, State]) -> Steps[dict[str, int]]:
+    """The lowest sequence counters with which no new child gets the name of one of ``znodes``."""
+    counters: dict[str, int] = {}
+    for path, state in znodes.items():
+        yield
+        parent, number = parent_of(path), sequence_number(path)
+        # A number that the counter never reached is part of an ordinary name, such as a Unix time.
+        is_issued = parent in znodes and 0 <= number < znodes[parent].stat.children_created
+        if is_issued and not state.mode.is_ephemeral:
+            counters[parent] = max(counters.get(parent, 0), number + 1)
+    return counters
+
+
+def _comparable(then: State, now: State, *, has_type: bool) -> State:
+    """``then`` without its revision, and with what cannot be compared taken from ``now``."""
+    then = then._replace(stat=then.stat._replace(mzxid=-1))
+    if not (has_type or then.mode.is_ephemeral):
+        then = then._replace(mode=now.mode, ttl_ms=now.ttl_ms)
+    acl = tuple(map(_redacted, then.acl)) if any(map(is_redacted, now.acl)) else then.acl
+    return then._replace(acl=now.acl, granted=now.granted) if acl == now.acl else then
+
+
+def _redacted(entry: Acl) -> Acl:
+    user = entry.id.partition(":")[0]
+    return entry._replace(id=f"{user}:x") if entry.scheme == "digest" else entry
