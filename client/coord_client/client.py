@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
@@ -36,6 +37,7 @@ from coord_client.arguments import (
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
 from coord_client.copies import Copies
 from coord_client.credentials import checked_credential, checked_credentials
+from coord_client.earlier import get_earlier
 from coord_client.forks import check_not_forked, fork_count
 from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
 from coord_client.log import log
@@ -431,11 +433,19 @@ class Client:
         self,
         path: str,
         *,
+        revision: int | datetime | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> Node:
-        """Return a znode's data and stat. Raises NoNodeError."""
+        """Return a znode's data and stat. Raises NoNodeError.
+
+        With ``revision``, which may also be a time with its zone, return the znode as it was then.
+        Raises CompactedError if the history does not reach back that far.
+        """
         request = rq.Get(self._full(checked_path(path)), False, level)
+        if revision is not None:
+            ask = partial(self._call, kind=Kind.READ, timeout_s=timeout_s)
+            return await get_earlier(ask, request, path, revision)
         reply = await self._call(request, Kind.READ, timeout_s)
         data, stat = reply.body
         return Node(path, data, Stat.unpack(stat), reply.revision)

@@ -19,6 +19,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -385,12 +386,19 @@ class SyncClient:
         self,
         path: str,
         *,
+        revision: int | datetime | None = None,
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> Node:
-        """Return a znode's data and stat. Raises NoNodeError."""
+        """Return a znode's data and stat. Raises NoNodeError.
+
+        With ``revision``, which may also be a time with its zone, return the znode as it was then.
+        Raises CompactedError if the history does not reach back that far.
+        """
         background, inner = self._started()
-        return background.request(inner.get(path, level=level, timeout_s=timeout_s))
+        return background.request(
+            inner.get(path, revision=revision, level=level, timeout_s=timeout_s)
+        )
 
     def exists(
         self,

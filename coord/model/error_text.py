@@ -11,6 +11,8 @@ from typing import Final
 
 from coord.model.errors import CoordError, NodeExistsError, NoNodeError, TransactionError
 
+FROM_BACKUP: Final = "to restore older data from a backup, use `coord revert PATH --from FILE`"
+"""The advice that follows an error about a history that is too short."""
 _PREDICATES: Final = {NoNodeError.code: "does not exist", NodeExistsError.code: "already exists"}
 _BARE_PATH: Final = re.compile(r"(operation \d+ of \d+ failed: )?(/.*)", re.DOTALL)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import requests as rq
+from coord.node.admin.revision_times import history_reach
 from coord.node.admin.search import search_page
 from coord.node.admin.status import NodeStatus, write_refusal
 from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
@@ -161,6 +162,11 @@ class NodeAccess:
         if self.history_id != FIRST_HISTORY:
             return self.history_id
         return int.from_bytes(self.cluster_id[:8], "big")
+
+    def history_reach(self) -> dict[str, int | None] | None:
+        """The oldest revision and time that a revert accepts, unless the disk cannot be read."""
+        reader = self.reader
+        return None if self._node.is_stuck else history_reach(reader.journal(), reader.revision)
 
     def history_start(
         self, path: str, before: int, who: tuple[Identity, ...]

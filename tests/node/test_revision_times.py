@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model.errors import BadArgumentsError, CompactedError
-from coord.node.admin.revision_times import revision_at
+from coord.node.admin.revision_times import history_reach, revision_at
 
 START, MINUTE, DAY = 1_700_000_000_000, 60_000, 86_400_000
 
@@ -73,3 +73,19 @@ def test_an_election_after_a_pause_is_not_a_wrong_clock():
     journal = with_a_wrong_clock((), 0, lost_ms=50_000)
 
     assert [revision_at(journal, START + n * MINUTE + 1, 100) for n in (89, 95)] == [89, 95]
+
+
+@pytest.mark.parametrize("error_ms", [0, 60 * DAY, -60 * DAY])
+@pytest.mark.parametrize("wrong", [range(1, 5), range(2, 5), range(50, 52), range(95, 101)])
+@pytest.mark.parametrize("lost_ms", [0, 50_000])
+def test_the_reported_start_of_the_history_is_the_first_accepted_time(wrong, error_ms, lost_ms):
+    """Only a wrong clock is a reason to report no time."""
+    journal = with_a_wrong_clock(wrong, error_ms, lost_ms)
+
+    wall_ms = history_reach(journal, 100)["wall_ms"]
+
+    assert wall_ms or error_ms
+    if wall_ms:
+        assert revision_at(journal, wall_ms, 100) == 1
+        with pytest.raises(CompactedError):
+            revision_at(journal, wall_ms - 1, 100)

@@ -52,7 +52,13 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
 
 async def _statuses(target: Target) -> list[ask.Answer]:
     patience = min(target.timeout_s, PATIENCE_S)
-    answers_of = partial(ask.answers_of, timeout_s=patience, auth=target.auth, tls=target.tls)
+    answers_of = partial(
+        ask.answers_of,
+        timeout_s=patience,
+        auth=target.auth,
+        tls=target.tls,
+        arguments={"history": True},
+    )
     named = ask.addresses_of(target.hosts)
     answers = await answers_of(named, requests.STATUS)
     views = [NodeView.of(answer) for answer in answers]
@@ -110,6 +116,9 @@ def status_command(target: Target, wait_s: float | None = None) -> None:
         )
     else:
         _table(views, found).show()
+        if history := _history(answers):
+            written = f" ({output.moment(history['wall_ms'])})" if history["wall_ms"] else ""
+            output.echo(f"history reaches back to revision {history['revision']}{written}")
         show_verdict(found)
         if step:
             state, advice = upgrade_report.describe(step)
@@ -178,11 +187,20 @@ def _as_json(answers: Sequence[ask.Answer], found: Diagnosis) -> dict[str, Any]:
         "headline": found.headline,
         "reasons": list(found.reasons),
         "advice": list(found.advice),
+        "history": _history(answers),
         "nodes": [
             {"address": answer.address, "error": answer.error or None, **plain(fields_of(answer))}
             for answer in answers
         ],
     }
+
+
+def _history(answers: Sequence[ask.Answer]) -> dict[str, Any] | None:
+    """The shortest history, since a server that is behind has yet to drop what the others have."""
+    told = [fields for fields in map(fields_of, answers) if fields.get("history")]
+    if len({it["cluster"] for it in told}) != 1:
+        return None
+    return dict(max(told, key=lambda it: it["applied"])["history"])
 
 
 def fields_of(answer: ask.Answer) -> dict[str, Any]:

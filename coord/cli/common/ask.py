@@ -200,10 +200,11 @@ async def answers_of(
     addresses: Sequence[str],
     op: int,
     timeout_s: float,
+    arguments: dict[str, Any] | None = None,
     *,
     auth: Sequence[tuple[str, str]] = (),
     tls: ssl.SSLContext | None = None,
 ) -> list[Answer]:
     """Ask every address at the same time."""
-    asked = (answer_of(address, op, timeout_s, auth=auth, tls=tls) for address in addresses)
+    asked = (answer_of(it, op, timeout_s, arguments, auth=auth, tls=tls) for it in addresses)
     return list(await asyncio.gather(*asked))

@@ -52,6 +52,7 @@ from coord.model.steps import Steps, to_end
 from coord.node.admin.arguments import integer_in
 from coord.node.admin.inspection import REPORTS, Inspector
 from coord.node.admin.peer_calls import Done, PeerCalls
+from coord.node.admin.revision_times import history_reach
 from coord.node.admin.search import search_page
 from coord.node.admin.subtree_history import changed_since_in_steps
 from coord.node.admin.usage import usage_page
@@ -369,7 +370,6 @@ class Admin:
     # --- operations -----------------------------------------------------------------------------
 
     def _do_status(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
-        del arguments
         status = self._status()
         if conn is not None and conn.needs_login:
             # Reveal a few fields without a login, because clients check which cluster they have
@@ -377,6 +377,9 @@ class Admin:
             probe = {key: status[key] for key in ("cluster", "node", "leader")}
             refusal = self._login_refusal()
             return [{**probe, "members": [], "login_required": True, "refusal": refusal}]
+        # Only on request, because this reads the disk and clients ask for the status as well.
+        if arguments.get("history") and not status["is_stuck"]:
+            status["history"] = history_reach(self.reader.journal(), self.reader.revision)
         settings = self._context.settings
         has_keytab = settings.kerberos is not None
         return [{**status, "auth_required": settings.auth_required, "kerberos": has_keytab}]

@@ -13,7 +13,7 @@ from bisect import bisect_right
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
-from coord.model.errors import BadArgumentsError, CompactedError
+from coord.model.errors import BadArgumentsError, CompactedError, StorageError
 
 if TYPE_CHECKING:
     from coord.store.query.history import JournalReader
@@ -46,7 +46,8 @@ def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
 
     revision = journal.floor + bisect_right(range(journal.floor, until), time_ms, key=superseded_ms)
     if revision == journal.floor:
-        start = datetime.fromtimestamp(time_of(oldest) / 1_000, UTC)
+        # Rounded up, so that the time which the message gives is not refused in turn.
+        start = datetime.fromtimestamp(-(-time_of(oldest) // 1_000), UTC)
         raise CompactedError(
             "that time is older than the retained history, which starts at revision"
             f" {max(journal.floor, 1)} ({start:%Y-%m-%dT%H:%M:%SZ})"
@@ -65,6 +66,26 @@ def revision_at(journal: JournalReader, time_ms: int, until: int) -> int:
             " is uncertain; find it with `coord history`, and give it instead of a time"
         )
     return revision
+
+
+def history_reach(journal: JournalReader, until: int) -> dict[str, int | None] | None:
+    """The oldest ``revision`` and the oldest time, ``wall_ms``, that a revert accepts.
+
+    The time is None if the history is empty or a wrong clock makes it uncertain. The result is
+    None if there is no revision yet, or if the history is damaged, which must not hide a status.
+    """
+    wall_ms = None
+    try:
+        oldest, newest = _row_after(journal, journal.floor), _row_up_to(journal, until)
+        if oldest and newest:
+            was_ahead = _offset_ms(oldest) > _offset_ms(newest) + SKEW_MS
+            wall_ms = oldest.log_ms + _offset_ms(newest if was_ahead else oldest)
+            revision_at(journal, wall_ms, until)
+    except (BadArgumentsError, CompactedError):
+        wall_ms = None
+    except StorageError:
+        return None
+    return {"revision": max(journal.floor, 1), "wall_ms": wall_ms} if until else None
 
 
 def _offset_ms(row: Row) -> int:

@@ -150,7 +150,8 @@ def changed_since(
         )
     if since > until:
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
-    page = _Page(reader, history, root, bool(arguments.get("recursive")), who, can_load)
+    kind = _SinglePage if arguments.get("single") else _Page
+    page = kind(reader, history, root, bool(arguments.get("recursive")), who, can_load)
     if first_delete := _number(arguments, "first_delete"):
         with suppress(BudgetSpentError):
             page.check_root()
@@ -165,6 +166,7 @@ def changed_since(
         "descendants_changed": page.descendants_changed,
         "first_change": page.first_change,
         "next": following,
+        **({"children": page.children} if isinstance(page, _SinglePage) else {}),
     }
 
 
@@ -395,6 +397,27 @@ class _Page:
         self._bytes += len(data or b"") + node.acl_length
         acl = authorization.visible_acl(self._history, path, acl_of(record), self._who)
         return {"data": data, "acl": acl, **_metadata(path, record, self._who)}
+
+
+class _SinglePage(_Page):
+    """Ends at the first change of ``root`` and lists nothing else, for a read of one znode at an
+    earlier revision. That needs no permission on any other znode."""
+
+    children = (0, 0)
+    """How many children of ``root`` were created and deleted on this page."""
+
+    @property
+    def is_full(self) -> bool:
+        return bool(self.znodes)
+
+    def add(self, change: ChangeRow, revision: int) -> None:
+        del revision
+        if change.path == self._root:
+            # Even an ephemeral znode is required: leaving it out would say that it is unchanged.
+            self._list(change, is_required=True)
+        elif parent_of(change.path) == self._root:
+            created, deleted = self.children
+            self.children = created + (change.old is None), deleted + (change.new is None)
 
 
 def _metadata(path: str, record: bytes, who: authorization.Who) -> dict[str, Any]:

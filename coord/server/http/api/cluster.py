@@ -19,6 +19,7 @@ from coord.server.http.common.params import member
 from coord.server.http.common.schemas import (
     COUNT,
     FLAG,
+    HISTORY_REACH,
     INTEGER,
     LEADER,
     MILLISECONDS,
@@ -65,6 +66,7 @@ async def cluster(call: Call) -> web.StreamResponse:
         "why_no_leader": own["why_no_leader"],
         "term": own["term"],
         "revision": own["applied"],
+        "history": node.history_reach(),
         "joint": own["is_joint"],
         "members": [
             _member(today[seat["id"]], seat, statuses)
@@ -270,6 +272,7 @@ ENDPOINTS: Final = (
             "why_no_leader": TEXT,
             "term": COUNT,
             "revision": REVISION,
+            "history": HISTORY_REACH,
             "joint": FLAG,
             "members": array(_MEMBER),
             "waiting": array(obj({"id": COUNT, "peer": TEXT})),

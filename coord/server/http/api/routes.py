@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
-from coord.model.errors import BadArgumentsError, CoordError
+from coord.model.error_text import FROM_BACKUP
+from coord.model.errors import BadArgumentsError, CompactedError, CoordError
 from coord.server.http.api import (
     backup,
     cluster,
@@ -70,6 +71,13 @@ def add_routes(app: web.Application, services: Services) -> None:
         app.router.add_route(endpoint.method, pattern, _handler(services, endpoint))
 
 
+def _too_old(services: Services) -> CompactedError:
+    return CompactedError(
+        "that revision is older than the retained history, which starts at revision"
+        f" {services.node.reader.floor}; {FROM_BACKUP}"
+    )
+
+
 def _handler(services: Services, endpoint: Endpoint) -> Handler:
     async def handle(request: web.Request) -> web.StreamResponse:
         if request.method == "POST" and media_type_of(request) != JSON:
@@ -88,6 +96,9 @@ def _handler(services: Services, endpoint: Endpoint) -> Handler:
             if endpoint.in_session and asked.session is None:
                 raise BadArgumentsError(f"this request requires the {SESSION} header")
             response = await endpoint.handler(Call(services, endpoint, request, asked))
+        except CompactedError as error:
+            reads_past = "revision" in endpoint.query or endpoint in revert.ENDPOINTS
+            return refusal(_too_old(services) if reads_past else error)
         except CoordError as error:
             return refusal(error)
         except UnicodeEncodeError:

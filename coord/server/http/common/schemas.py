@@ -95,3 +95,4 @@ COMPONENTS: Final[dict[str, Schema]] = {
         {"code": TEXT, "definite": FLAG, "results": array(obj({"code": TEXT}))},
     ),
 }  # fmt: skip
+HISTORY_REACH: Final = or_null(obj({"revision": REVISION, "wall_ms": or_null(MILLISECONDS)}))

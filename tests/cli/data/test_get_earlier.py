@@ -1,0 +1,143 @@
+"""Reading a znode at an earlier revision, and how far back ``coord status`` says that works."""
+
+from __future__ import annotations
+
+import json
+import random
+import re
+from contextlib import suppress
+from datetime import UTC, datetime
+
+import pytest
+from click.testing import CliRunner
+
+from coord.cli.root import root
+from coord.model import errors
+from coord.model.acl import ALL, OPEN, Acl
+from coord.model.znode import CreateMode
+from coord.node.admin import subtree_history
+from coord.testing import Cluster
+from coord_client import earlier, sync
+
+OWN = (Acl(ALL, "auth", ""),)
+
+
+@pytest.fixture
+def hosts():
+    """One server."""
+    with Cluster(1) as cluster:
+        yield cluster.hosts
+
+
+@pytest.fixture
+def client(hosts):
+    """It has authenticated, unlike the command line."""
+    with sync.connect(hosts, auth=[("digest", "ann:pw")]) as client:
+        yield client
+
+
+def run(hosts, *argv, fails=False):
+    """The command's output."""
+    result = CliRunner().invoke(root, [*map(str, argv), "--hosts", hosts], catch_exceptions=False)
+    assert bool(result.exit_code) == fails, result.output
+    return result.output
+
+
+def test_an_earlier_read_returns_what_a_read_returned_then(client, monkeypatch):
+    """The whole Stat too, except for pzxid, with pages that end inside transactions."""
+    monkeypatch.setattr(subtree_history, "SCANNED_MAX", 7)
+    rng, paths, seen = random.Random(1), ("/", "/a", "/a/b", "/a/c", "/ab"), {}
+
+    def read(**when):
+        found = {}
+        for path in paths:
+            with suppress(errors.NoNodeError):
+                node = client.get(path, **when)
+                found[path] = node.data, node.stat._replace(pzxid=0)
+        return found
+
+    while len(seen) < 40:
+        with suppress(errors.TransactionError), client.transaction() as txn:
+            for path in rng.choices(paths[1:], k=rng.randint(1, 3)):
+                value = rng.randbytes(rng.choice([1, 2_000]))
+                calls = [(txn.create, value), (txn.set, value), (txn.set_acl, OWN), (txn.delete,)]
+                method, *arguments = rng.choice(calls)
+                method(path, *arguments)
+        seen[client.sync()] = read()
+
+    for revision, expected in seen.items():
+        assert read(revision=revision) == expected
+
+
+@pytest.mark.parametrize("mode", [CreateMode.PERSISTENT, CreateMode.EPHEMERAL])
+def test_the_acl_then_and_the_latest_one_must_both_allow_it(hosts, client, mode):
+    """No other znode's ACL matters, not even that of a deleted parent."""
+    client.create("/p", acl=OWN)
+    for name, acl in (("then", OWN), ("now", OPEN), ("gone", OPEN), ("open", OPEN)):
+        client.create(f"/p/{name}", b"old", acl=acl, mode=mode)
+    revision = client.sync()
+    for name, acl in (("then", OPEN), ("now", OWN), ("gone", OWN)):
+        client.set_acl(f"/p/{name}", acl)
+    client.delete("/p/gone")
+
+    with sync.connect(hosts) as other:
+        for path in ("/p/then", "/p/now", "/p/gone"):
+            assert client.get(path, revision=revision).data == b"old"
+            with pytest.raises(errors.NoAuthError):
+                other.get(path, revision=revision)
+        client.delete("/p", recursive=True)
+        assert other.get("/p/open", revision=revision).data == b"old"
+
+
+def test_the_command_reads_below_a_chroot_and_explains_refusals(hosts, client):
+    """A stale read has no session."""
+    old = client.put("/app/a", b"old", make_parents=True).mzxid
+    client.set("/app/a", b"new")
+    get = (f"{hosts}/app", "get", "/a", "--revision")
+
+    assert run(*get, old) == run(*get, old, "--level", "stale") == "old"
+    assert json.loads(run(*get, old, "--json"))["revision"] == old
+    assert "znode /a did not exist at revision 1" in run(*get, 1, fails=True)
+    assert "does not exist yet" in run(*get, 9999, fails=True)
+    assert "in the future" in run(*get, "2999-01-01T00:00Z", fails=True)
+    assert "coord revert PATH --from FILE" in run(*get, "2h ago", fails=True)
+    future = datetime(2999, 1, 1, tzinfo=UTC)
+    for bad in (0, -1, True, "5", future, future.replace(year=2020, tzinfo=None)):
+        with pytest.raises(errors.BadArgumentsError):
+            client.get("/app/a", revision=bad)
+
+
+@pytest.mark.parametrize("unknown", [{"single"}, {"single", "since", "until"}])
+def test_an_older_server_is_refused(client, monkeypatch, unknown):
+    """It ignores the arguments that it does not know."""
+    revision = client.put("/a", b"old").mzxid
+    client.set("/a", b"new")
+
+    def ignoring(ask, *arguments):
+        def older(request):
+            for name in unknown:
+                getattr(request, "arguments", {}).pop(name, None)
+            return ask(request)
+
+        return earlier.get_earlier(older, *arguments)
+
+    monkeypatch.setattr("coord_client.client.get_earlier", ignoring)
+    for path in ("/a", "/missing"):
+        with pytest.raises(errors.UnimplementedError):
+            client.get(path, revision=revision)
+
+
+def test_a_revert_to_what_the_status_shows_works(hosts, client):
+    """On a new cluster and after history was dropped. One revision further back is refused."""
+    for number in range(70):
+        client.put("/a", b"%d" % number)
+    for drops in (False, True):
+        if drops:
+            run(hosts, "drop-history", 10, "--yes")
+        revision, time = re.search(r"to revision (\d+) \((.+)\)", run(hosts, "status")).groups()
+        assert json.loads(run(hosts, "status", "--json"))["history"]["revision"] == int(revision)
+        for shown in (revision, time):
+            run(hosts, "revert", "/a", "--to", shown, "--dry-run")
+
+    assert int(run(hosts, "get", "/a", "--revision", time)) < 69
+    assert "--from FILE" in run(hosts, "get", "/a", "--revision", int(revision) - 1, fails=True)
