@@ -18,7 +18,9 @@ from coord.server.http.backend.deleted import deleted_children
 from coord.server.http.common.forms import stat_or_none, value_fields
 from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import (
+    COUNT,
     FLAG,
+    HISTORY_REACH,
     INTEGER,
     KIND,
     MILLISECONDS,
@@ -113,12 +115,14 @@ def _users(who: Any) -> list[str]:
 async def deleted(call: Call) -> web.StreamResponse:
     """The children that were deleted most recently."""
     path, limit = call.path, call.query.number("limit", 50, 1, CHANGES_MAX)
+    skip = call.query.number("skip", 0)
     async with call.caller() as caller, call.services.long_work:
-        search = partial(deleted_children, call.node, path, limit + 1)
+        search = partial(deleted_children, call.node, path, skip, limit + 1)
         found = await call.run(with_current_grants(lambda: caller.conn.identities_here, search))
     return answer({
         "path": path,
         "floor": call.node.reader.floor,
+        "history": call.node.history_reach(),
         "deleted": Items(_deletion(call, it) for it in list(found.values())[:limit]),
         "truncated": len(found) > limit,
     })  # fmt: skip
@@ -170,9 +174,10 @@ ENDPOINTS: Final = (
         obj({
             "path": PATH,
             "floor": REVISION,
+            "history": HISTORY_REACH,
             "deleted": array(obj({"path": PATH, **_ENTRY, "exists": FLAG})),
             "truncated": FLAG,
         }),
-        query={"limit": number(1, CHANGES_MAX)},
+        query={"limit": number(1, CHANGES_MAX), "skip": COUNT},
     ),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Previews and applies a revert, as ``coord revert`` does.
+"""Previews and applies a revert or a copy, as ``coord revert`` does.
 
 The server keeps nothing between the two requests. The preview returns a fingerprint of its plan.
 Applying plans again, and writes only if the fingerprint is the same.
@@ -22,6 +22,8 @@ from coord.model.errors import (
     CompareError,
     CoordError,
     LimitError,
+    NoNodeError,
+    RequestError,
     ResultUnknownError,
 )
 from coord.model.limits import MIB, REVISION_MAX
@@ -33,7 +35,11 @@ from coord.revert import writes
 from coord.revert.moment import Moment
 from coord.revert.past import Past, State, never_existed, read_past, revision_before_deletes
 from coord.revert.plan import Plan, plan_revert, value_changed
-from coord.server.http.backend.deleted import earlier_deletes
+from coord.server.http.backend.deleted import earlier_deletes, interrupted_delete
+from coord.revert.revisions import format_spans, parse_spans, read_revisions, spans_of
+from coord.revert.saved import Saved, compare
+from coord.revert.names import is_within
+from coord.model.paths import check_path
 from coord.server.http.common.errors import problem, word_of
 from coord.server.http.common.forms import MODES, acl_fields, value_fields
 from coord.server.http.common.json_chunks import Items
@@ -74,6 +80,8 @@ _ACTIONS: Final = ("delete", "replace", "change", "expire", "create", "advance",
 """The order of a preview. It may be cut short, so what loses data comes first."""
 _MODE_NAMES: Final = {mode: name for name, mode in MODES.items()}
 
+_FLAGS: Final = ("recursive", "skip_counters", "only_missing")
+
 
 class _Wanted(NamedTuple):
     """The arguments that decide the plan."""
@@ -82,6 +90,11 @@ class _Wanted(NamedTuple):
     revision: int
     recursive: bool
     skip_counters: bool
+    only_missing: bool
+    source: str
+    """The subtree to copy to ``path``, in place of ``revision``."""
+    revisions: str
+    """The revisions to undo, in place of everything after ``revision``."""
 
 
 class _History:
@@ -114,32 +127,66 @@ class _History:
     def check_size(self, znodes: int) -> None:
         if znodes > ZNODES_MAX or self._bytes > BYTES_MAX:
             raise LimitError(
-                f"more than {ZNODES_MAX:,} znodes or {BYTES_MAX // MIB} MiB have changed; restore"
+                f"more than {ZNODES_MAX:,} znodes or {BYTES_MAX // MIB} MiB are involved; choose"
                 " smaller subtrees, or use `coord revert`"
             )
 
 
 async def _plan(call: Call, caller: Caller, wanted: _Wanted) -> tuple[Past, Plan]:
-    path, revision, recursive, skip_counters = wanted
-    if not 0 < revision <= REVISION_MAX:
-        raise BadArgumentsError(f"revision is required, and must be from 1 to {REVISION_MAX}")
-    await caller.ask(rq.Sync(path))
-    history = _History(call, caller)
-    past = await read_past(history.ask, path, Moment(revision), recursive, history.check_size)
-    if path not in past.znodes and call.node.reader.stat(path) is None:
-        raise never_existed(path, past)
-    steps = plan_revert(past, path, recursive=recursive, counters=not skip_counters)
+    await caller.ask(rq.Sync(wanted.path))
+    read = _read_source if wanted.source else _read_history
+    past = await read(call, _History(call, caller), wanted)
+    steps = plan_revert(
+        past,
+        wanted.path,
+        recursive=wanted.recursive,
+        counters=not wanted.skip_counters,
+        only_missing=wanted.only_missing,
+    )
     return past, await call.run(steps)
 
 
+async def _read_history(call: Call, history: _History, wanted: _Wanted) -> Past:
+    path, revision, recursive = wanted.path, wanted.revision, wanted.recursive
+    if wanted.revisions:
+        try:
+            spans = parse_spans(wanted.revisions)
+        except ValueError as error:
+            raise BadArgumentsError(str(error)) from None
+        return await read_revisions(history.ask, path, spans, recursive, history.check_size)
+    if not 0 < revision <= REVISION_MAX:
+        raise BadArgumentsError(f"revision is required, and must be from 1 to {REVISION_MAX}")
+    past = await read_past(history.ask, path, Moment(revision), recursive, history.check_size)
+    if path not in past.znodes and call.node.reader.stat(path) is None:
+        raise never_existed(path, past)
+    return past
+
+
+async def _read_source(call: Call, history: _History, wanted: _Wanted) -> Past:
+    path, source = wanted.path, wanted.source
+    check_path(source)
+    if wanted.revision or wanted.revisions:
+        raise BadArgumentsError("source cannot be combined with revision or revisions")
+    if is_within(source, path):
+        raise BadArgumentsError(f"cannot copy {source} onto itself or one of its ancestors")
+    saved = await read_current(history.ask, source, wanted.recursive, history.check_size)
+    if source not in saved:
+        raise NoNodeError(source)
+    current = await read_current(history.ask, path, wanted.recursive, history.check_size)
+    return await call.run(compare(Saved(source, saved), path, current))
+
+
 def _fingerprint(wanted: _Wanted, plan: Plan) -> Steps[str]:
-    """Identifies the writes and the state that they replace; the revision fixes what they write.
+    """Identifies the writes and the state that they replace.
     Skipped znodes do not count, because ephemeral ones come and go."""
     digest = sha256(repr(wanted).encode())
     for action, path, znode, _ in plan.items:
         if action != "skip":
             now = znode.now and znode.now.stat
             digest.update(repr((action, path, now and (now.mzxid, now.aversion))).encode())
+            if wanted.source and (then := znode.then):  # Unlike the past, a source can change.
+                stat = then.stat
+                digest.update(repr((stat.czxid, stat.version, stat.aversion)).encode())
         yield
     for entry in (*plan.counters.items(), *plan.expiring):
         digest.update(repr(entry).encode())
@@ -150,8 +197,13 @@ def _fingerprint(wanted: _Wanted, plan: Plan) -> Steps[str]:
 async def preview(call: Call) -> web.StreamResponse:
     """What a revert would do."""
     query = call.query
-    flags = query.is_set("recursive"), query.is_set("skip_counters")
-    wanted = _Wanted(call.path, query.number("revision", 0), *flags)
+    wanted = _Wanted(
+        call.path,
+        query.number("revision", 0),
+        source=query.text("source", ""),
+        revisions=query.text("revisions", ""),
+        **{name: query.is_set(name) for name in _FLAGS},
+    )
     limit = query.number("limit", 100, 1, LISTED_MAX)
     async with call.services.long_work, call.caller() as caller:
         return answer(await _previewed(call, caller, wanted, limit))
@@ -160,10 +212,11 @@ async def preview(call: Call) -> web.StreamResponse:
 async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) -> dict[str, Any]:
     past, plan = await _plan(call, caller, wanted)
     before = await revision_before_deletes(_History(call, caller).ask, wanted.path, past)
-    counts, earlier = plan.totals(), None
-    if wanted.recursive and "create" in counts and not before:
-        first = await call.run(earlier_deletes(call.node, wanted.path, past))
-        earlier = first and {"before": first.row.revision - 1, "wall_ms": first.row.wall_ms}
+    counts, earlier, interrupted = plan.totals(), None, None
+    if past.first_change and not before:
+        interrupted = await call.run(interrupted_delete(call.node, wanted.path, past))
+        if "create" in counts or wanted.only_missing:
+            earlier = await _left_deleted(call, caller, wanted, past)
     changes = []  # A generator would keep the whole plan until a slow client has read the answer.
     for change in islice(_changes(plan), limit):
         changes.append(change)
@@ -178,10 +231,44 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "operations": await call.run(writes.operation_count(plan)),
         "slow_counters": sum(plan.counters.values()) > writes.MANY_COUNTER_STEPS,
         "before_deletes": before or None,
+        "before_interrupted_deletes": interrupted,
         "earlier_deletes": earlier,
+        "differing": plan.differing,
+        "jobs": plan.jobs,
         "descendants_changed": past.descendants_changed,
         "changes": Items(changes),
     }
+
+
+async def _left_deleted(
+    call: Call, caller: Caller, wanted: _Wanted, past: Past
+) -> dict[str, Any] | None:
+    """The previous batch of deletes, if going back before it would recreate more znodes.
+
+    They are counted by planning that revert, so the count leaves out what a revert skips, and
+    reveals nothing that the caller may not read. It is None if that plan is refused.
+    """
+    first = await call.run(earlier_deletes(call.node, wanted.path, past))
+    if first is None:
+        return None
+    before = first.row.revision - 1
+    found = {"before": before, "wall_ms": first.row.wall_ms, "count": None}
+    further = wanted._replace(revision=before, only_missing=True, skip_counters=True)
+    try:
+        _, plan = await _plan(call, caller, further)
+    except RequestError:
+        return found
+    count = await call.run(_count_absent(plan, past))
+    return {**found, "count": count} if count else None
+
+
+def _count_absent(plan: Plan, past: Past) -> Steps[int]:
+    """How many of the znodes that ``plan`` creates did not exist in ``past``."""
+    count = 0
+    for action, path, _, _ in plan.items:
+        count += action == "create" and not (path in past.znodes and past.znodes[path].then)
+        yield
+    return count
 
 
 def _changes(plan: Plan) -> Iterator[dict[str, Any]]:
@@ -217,8 +304,13 @@ async def apply(call: Call) -> web.StreamResponse:
     """Write what was previewed. It continues if the client goes away."""
     refuse_sequence(call.request, "a revert")
     body = await call.json()
-    flags = member(body, "recursive", bool, False), member(body, "skip_counters", bool, False)
-    wanted = _Wanted(call.path, member(body, "revision", int), *flags)
+    wanted = _Wanted(
+        call.path,
+        member(body, "revision", int, 0),
+        source=member(body, "source", str, ""),
+        revisions=member(body, "revisions", str, ""),
+        **{name: member(body, name, bool, False) for name in _FLAGS},
+    )
     previewed = member(body, "fingerprint", str)
     async with call.services.long_work, call.caller() as caller:
         _, plan = await _plan(call, caller, wanted)
@@ -228,6 +320,7 @@ async def apply(call: Call) -> web.StreamResponse:
             )
         total = await call.run(writes.operation_count(plan))
         done: dict[str, Any] = {"operations": total, "applied": 0, "undo": None}
+        written: list[int] = []
         try:
             for write in writes.writes_of(plan):
                 await call.take_turn()
@@ -238,6 +331,9 @@ async def apply(call: Call) -> web.StreamResponse:
                     top, recursive = plan.undo_scope(wanted.path, recursive=wanted.recursive)
                     before = reply.revision - 1
                     done["undo"] = {"path": top, "revision": before, "recursive": recursive}
+                if not (written and writes.only_advances(write)):
+                    written.append(reply.revision)
+                    done["undo"]["revisions"] = format_spans(spans_of(written))
         except CoordError as error:
             if done["applied"]:
                 return _incomplete(wanted.path, error, done)
@@ -266,7 +362,14 @@ def _incomplete(path: str, error: CoordError, done: dict[str, Any]) -> web.Respo
     return problem(HTTPStatus.CONFLICT, detail, code=code, definite=False, **done)
 
 
-_WANTED: Final = {"revision": REVISION, "recursive": FLAG, "skip_counters": FLAG}
+_WANTED: Final = {
+    "revision": REVISION,
+    "revisions": TEXT,
+    "source": PATH,
+    **dict.fromkeys(_FLAGS, FLAG),
+}
+_UNDO: Final = obj({"path": PATH, "revision": REVISION, "revisions": TEXT, "recursive": FLAG})
+_EARLIER: Final = obj({"before": REVISION, "wall_ms": MILLISECONDS, "count": or_null(COUNT)})
 _COUNTS: Final = obj({}, dict.fromkeys(_ACTIONS, COUNT))
 _STATE: Final = or_null(obj({"bytes": COUNT, "acl": ACL, "mode": MODE, "ttl_ms": COUNT}, VALUE))
 _CHANGE: Final = obj(
@@ -286,7 +389,7 @@ ENDPOINTS: Final = (
         "GET",
         "/v1/revert/{path}",
         preview,
-        "Preview a revert",
+        "Preview a revert or a copy",
         obj({
             "path": PATH,
             "revision": REVISION,
@@ -297,7 +400,10 @@ ENDPOINTS: Final = (
             "operations": COUNT,
             "slow_counters": FLAG,
             "before_deletes": or_null(REVISION),
-            "earlier_deletes": or_null(obj({"before": REVISION, "wall_ms": MILLISECONDS})),
+            "before_interrupted_deletes": or_null(REVISION),
+            "earlier_deletes": or_null(_EARLIER),
+            "differing": COUNT,
+            "jobs": COUNT,
             "descendants_changed": FLAG,
             "changes": array(_CHANGE),
         }),
@@ -307,14 +413,14 @@ ENDPOINTS: Final = (
         "POST",
         "/v1/revert/{path}",
         apply,
-        "Apply a previewed revert",
+        "Apply a previewed revert or copy",
         obj({
             "path": PATH,
             "counts": _COUNTS,
             "operations": COUNT,
             "applied": COUNT,
-            "undo": or_null(obj({"path": PATH, "revision": REVISION, "recursive": FLAG})),
+            "undo": or_null(_UNDO),
         }),
-        body=obj({"fingerprint": TEXT, **_WANTED}) | {"required": ["fingerprint", "revision"]},
+        body=obj({"fingerprint": TEXT}, _WANTED),
     ),
 )  # fmt: skip

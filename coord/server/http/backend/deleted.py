@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Final
 from coord.model import authorization
 from coord.model.acl import READ, unpack
 from coord.model.errors import NoAuthError
-from coord.model.paths import ROOT, parent_of
+from coord.model.paths import ROOT, name_of, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import Stat
+from coord.revert.names import is_within
+from coord.revert.writes import SCRATCH
 from coord.store.query.backwards import changes_backwards
 
 if TYPE_CHECKING:
@@ -24,10 +26,10 @@ BATCH_PAUSE_MS_MAX: Final = 30_000
 
 
 def deleted_children(
-    node: NodeAccess, parent: str, count: int, who: authorization.Who
+    node: NodeAccess, parent: str, skip: int, count: int, who: authorization.Who
 ) -> Steps[dict[str, Earlier]]:
-    """By path, the last delete of each of up to ``count`` children, newest first.
-    Ephemeral znodes cannot be restored and are left out. Raises NoAuthError.
+    """By path, the last delete of each of up to ``count`` children, newest first, after the
+    first ``skip``. Ephemeral znodes cannot be restored and are left out. Raises NoAuthError.
 
     The parent and the child must both be readable, at the time of the delete and under their
     latest ACLs. A user who only passes through the parent to its grants needs the parent's ACL
@@ -51,6 +53,7 @@ def deleted_children(
     if not was_listable:
         raise NoAuthError(f"the ACL of {parent} does not allow reading its history")
     found: dict[str, Earlier] = {}
+    seen: set[str] = set()
     for change in _changes(node, parent, newest):
         yield
         if change is None:
@@ -64,23 +67,47 @@ def deleted_children(
             was_listable
             and change.is_delete
             and parent_of(path) == parent
-            and path not in found
-            and not change.is_ephemeral
+            and path not in seen
+            and _is_restorable(change)
             and authorization.role_allows(path, READ, who)
             and (yield from allows_reading(path, acl))
             and (yield from is_readable(path))
         ):
-            found[path] = change
+            seen.add(path)
+            if len(seen) > skip:
+                found[path] = change
             if len(found) == count:
                 break
     return found
 
 
+def interrupted_delete(node: NodeAccess, root: str, past: Past) -> Steps[int | None]:
+    """If the first change in ``past`` continues a series of deletes by one session, the revision
+    before that series. Other sessions may have written to the subtree in between."""
+    first = node.reader.journal().row_at(past.first_change)
+    if first is None:
+        return None
+    for change in _changes(node, root, past.first_change):
+        yield
+        if change is None or change.is_ephemeral or not is_within(change.path, root):
+            continue
+        row = change.row
+        is_start = change.path == root and change.old_acl is None
+        if is_start or first.log_ms - row.log_ms > BATCH_PAUSE_MS_MAX:
+            break
+        # Session 0 is the server, which deletes a container after any client has emptied it.
+        if change.is_delete and first.session in (row.session, 0):
+            first = row if _is_restorable(change) else first
+        elif row.session == first.session:
+            break
+    return first.revision - 1 if first.revision <= past.since else None
+
+
 def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | None]:
     """The start of the latest batch of deletes below ``root`` that a revert to ``past`` leaves out.
 
-    A recursive delete that paused, was restarted, or met other clients' writes cannot be told from
-    unrelated deletes, so the user must decide whether to go back further. A run ends at a pause.
+    A recursive delete that paused or was restarted cannot be told from unrelated deletes, so the
+    user must decide whether to go back further. A run ends at a pause.
     Once it reaches the session that made the first change in ``past``, only that session extends
     it: a client that deletes all the time, such as a queue's consumer, would lead too far back.
     """
@@ -97,13 +124,19 @@ def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | 
             break
         if first and first.row.log_ms - row.log_ms > BATCH_PAUSE_MS_MAX:
             break
-        if not change.is_delete or change.is_ephemeral or not path.startswith(prefix):
+        if not change.is_delete or not _is_restorable(change) or not path.startswith(prefix):
             continue
-        was_recreated = past.znodes[path].then if path in past.znodes else node.reader.stat(path)
+        if not row.session:  # The server removed an empty container or an expired znode.
+            continue
+        was_recreated = node.reader.stat(path) or (path in past.znodes and past.znodes[path].then)
         extends_batch = not first or first.row.session != deleter or row.session == deleter
         if extends_batch and not was_recreated:
             first = change
     return first
+
+
+def _is_restorable(change: Earlier) -> bool:
+    return not change.is_ephemeral and name_of(change.path) != SCRATCH
 
 
 def _changes(node: NodeAccess, root: str, newest: int) -> Iterator[Earlier | None]:

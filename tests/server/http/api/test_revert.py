@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from urllib.parse import urlencode
 
 import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
+from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
 from coord.node.admin import subtree_history
 from coord.node.gateway.auth.audit import Audit
@@ -207,6 +209,9 @@ async def test_an_interrupted_recursive_delete_is_reported(api, interruption):
 
     assert (plan["counts"]["create"], plan["before_deletes"]) == (1, None)
     assert plan["earlier_deletes"]["before"] == good
+    assert plan["earlier_deletes"]["count"] == 3
+    is_one_delete = interruption in {"write", "consumer"}
+    assert plan["before_interrupted_deletes"] == (good if is_one_delete else None)
     plan, _ = await previewed(api, good)
     assert plan["counts"]["create"] == 4
     assert bool(plan["earlier_deletes"]) == (interruption == "consumer")
@@ -306,6 +311,7 @@ async def test_deleted_children_are_listed_once_and_newest_first(api):
     write(api, create("/app/b"))
 
     assert await deleted(api, "/app") == ["/app/a", "/app/b", *reversed(many)]
+    assert await deleted(api, "/app?skip=5") == many[-4::-1]
     page = await api.get("/v1/deleted/app?limit=2")
     assert page["truncated"]
     assert [it["exists"] for it in page["deleted"]] == [False, True]
@@ -328,3 +334,103 @@ async def test_a_deleted_child_is_hidden_by_any_acl_then_or_now(api):
     assert len(await deleted(api, "/app", headers=ANN)) == 4
     write(api, rq.SetAcl("/app", (Acl(ALL & ~READ, "world", "anyone"),), -1))
     assert (await api.refused("GET", "/v1/deleted/app")).status == 403
+
+
+async def carried_out(api, path, **wanted):
+    """(the preview, the result) of a recursive revert."""
+    wanted["recursive"] = True
+    plan = await api.get(f"/v1/revert{path}?{urlencode(wanted).replace('True', 'true')}")
+    return plan, await api.post(f"/v1/revert{path}", {**wanted, "fingerprint": plan["fingerprint"]})
+
+
+async def test_only_missing_and_its_undo_keep_what_others_wrote(api):
+    """Restoring a deleted /app used to delete a job that was queued afterwards."""
+    good, original = made(api), values(api)
+    write(api, *deletes(*reversed(PATHS)), create("/app", b"new"), create("/app/job", b"j"))
+    others = values(api)
+
+    plan, done = await carried_out(api, "/app", revision=good, only_missing=True)
+
+    assert (plan["differing"], values(api)) == (1, original | others)
+    write(api, create("/app/later", b"l"))
+    await carried_out(api, **done["undo"])
+    assert values(api) == others | {"/app/later": b"l"}
+
+
+async def test_a_subtree_is_copied_with_its_acls_but_without_ephemeral_znodes(api):
+    """The undo also removes the parent that the copy created."""
+    made(api)
+    acl, reader = (Acl(READ, "world", "anyone"),), api.single.node.reader
+    write(api, rq.SetAcl("/app/a", acl, -1), create("/app/e")._replace(mode=CreateMode.EPHEMERAL))
+
+    plan, done = await carried_out(api, "/new/app", source="/app")
+
+    assert plan["counts"] == {"create": 5, "skip": 1}
+    assert [reader.get(f"/new{it}")[0].decode() for it in PATHS] == list(PATHS)
+    assert reader.acl("/new/app/a")[0] == acl
+    await carried_out(api, **done["undo"])
+    assert reader.stat("/new") is None
+
+
+@pytest.mark.parametrize(
+    "meanwhile",
+    [
+        [put("/app/a", b"unseen")],
+        [*deletes("/app/a"), create("/app/a", b"unseen")],
+        [rq.SetAcl("/app/a", (*OPEN, *PRIVATE), -1)],
+        [create("/app/new")],
+        [create("/copy/b")],
+    ],
+)
+async def test_a_copy_writes_only_what_was_previewed(api, meanwhile):
+    """Both the source and the destination can change."""
+    made(api)
+    write(api, create("/copy"), create("/copy/a"))
+    plan = await api.get("/v1/revert/copy?source=/app&recursive")
+    write(api, *meanwhile)
+
+    body = {"source": "/app", "recursive": True, "fingerprint": plan["fingerprint"]}
+    assert (await api.refused("POST", "/v1/revert/copy", body)).status == 412
+
+
+async def test_a_copy_is_refused_rather_than_partial_or_harmful_to_its_source(api, monkeypatch):
+    """It reads with the caller's rights, within the limits of a revert."""
+    made(api)
+    write(api, rq.SetAcl("/app/b/c", PRIVATE, -1))
+    for url, status in (
+        ("copy?source=/app", 403),
+        ("copy?source=/typo", 404),
+        ("copy?source=app", 400),
+        ("copy?source=/app&revision=2", 400),
+        ("app?source=/app/a", 400),
+        ("app?revisions=x", 400),
+    ):
+        assert (await api.refused("GET", f"/v1/revert/{url}&recursive")).status == status, url
+    monkeypatch.setattr(revert, "BYTES_MAX", 100)
+    assert (await api.refused("GET", "/v1/revert/copy?source=/app/a")).status == 429
+
+
+@pytest.mark.parametrize("kind", ["exists again", "lock", "counter", "one transaction"])
+async def test_earlier_deletes_are_not_reported_if_nothing_is_missing(api, kind):
+    """Going further back would recreate nothing more."""
+    made(api)
+    path = f"/app/{writes.SCRATCH}" if kind == "counter" else "/app/x"
+    requests = create(path, MARKS["election"] if kind == "lock" else b""), *deletes(path)
+    good = write(api, *([rq.Multi(requests)] if kind == "one transaction" else requests))
+    write(api, *deletes("/app/a"), *[create(path)] * (kind == "exists again"))
+
+    assert (await previewed(api, good))[0]["earlier_deletes"] is None
+
+
+async def test_a_history_that_is_too_short_points_to_backups(api):
+    """The reported start works on every route that takes a revision, and the one before fails."""
+    made(api)
+    write(api, *(put("/app", b"") for _ in range(70)))
+    write(api, rq.Admin(rq.DROP_HISTORY, {"through": 10}), credential=b"root:toor")
+    oldest = (await api.get("/v1/cluster"))["history"]["revision"]
+
+    for route in ("nodes", "children", "revert"):
+        await api.get(f"/v1/{route}/app?revision={oldest}")
+        refused = await api.refused("GET", f"/v1/{route}/app?revision={oldest - 1}")
+        assert refused.status == 410
+        assert "coord revert PATH --from FILE" in refused.json["detail"]

@@ -106,18 +106,18 @@ def test_a_recursive_delete_is_found_and_undone(server, user, tool):
     assert config(server, user) == CONFIG
 
 
-def test_a_delete_that_another_client_interrupted_is_undone_whole(server, user):
+def test_a_delete_that_another_session_began_is_undone_whole(server, user):
     """The dialog says that the last deletes are not all."""
     page = user.page
-    server.root.delete(f"{user.path}/db", recursive=True)
     with connect(server.hosts) as other:
+        other.delete(f"{user.path}/db", recursive=True)
         other.set(user.path, b"meanwhile")
     server.root.delete(user.path, recursive=True)
     page.get_by_role("tab", name="Deleted").click()
     press(page, f"Restore {user.name}")
     sign_in(user)
     page.get_by_text("2 to create").wait_for()
-    page.get_by_text("were deleted earlier, and would stay deleted").wait_for()
+    page.get_by_text("2 other znodes were deleted earlier, and would stay deleted").wait_for()
 
     press(page, "Include earlier deletes")
     page.get_by_text("4 to create").wait_for()
@@ -227,3 +227,62 @@ def test_a_large_restore_warns_first_and_can_be_undone_if_it_stops(server, user)
     confirm(user)
 
     assert root.exists(user.path) is None
+
+
+@pytest.mark.parametrize("user", ["confined"], indirect=True)
+def test_300_deletes_among_other_writes_are_listed_and_undone(server, user):
+    """Undo used to offer only the deletes after the last write, and to delete the new job."""
+    page, root = user.page, server.root
+    names = [f"n{it}" for it in range(296)]
+    with root.transaction() as txn:
+        for name in names:
+            txn.create(f"{user.path}/{name}")
+    with connect(server.hosts) as other:
+        for name in names:
+            root.delete(f"{user.path}/{name}")
+            if name.endswith("5"):
+                other.set(user.path, b"busy")
+        root.delete(user.path, recursive=True)
+    page.goto(f"http://{server.http}/#/tree{user.path}?tab=deleted")
+    press(page, "Older deletes")
+    page.get_by_text("Deleted children 201 to 298.").wait_for()
+    page.get_by_role("link", name="n0", exact=True).wait_for()
+    press(page, "Restore together")
+    sign_in(user)
+    page.get_by_text("300 to create").wait_for()
+    press(page, "Cancel")
+
+    page.goto(f"http://{server.http}/#/tree/apps?tab=deleted")
+    press(page, f"Restore {user.name}")
+    page.get_by_text("300 to create").wait_for()
+    assert not page.get_by_text("would stay deleted").count()
+    root.create(f"{user.path}/job", make_parents=True)
+    page.get_by_label("Only create missing").uncheck()
+    page.get_by_text("299 to create, 1 to delete").wait_for()
+    page.get_by_label("Only create missing").check()
+    confirm(user)
+
+    assert config(server, user) == CONFIG
+    assert set(root.children(user.path)) > {*names, "job"}
+
+
+def test_a_subtree_is_copied(server, user):
+    """A bad path can be corrected."""
+    page = user.page
+    page.goto(f"http://{server.http}/#/tree{user.path}")
+    press(page, "Sign in to change")
+    page.get_by_label("User").fill(user.login)
+    page.get_by_label("Password").fill("pw")
+    page.keyboard.press("Enter")
+    page.get_by_role("button", name="Copy", exact=True).click()
+    page.get_by_label("New path").fill("/apps/../x")
+    press(page, "Preview")
+    page.get_by_text("The path must start with").wait_for()
+    user.path += " <i>?%"
+    page.get_by_label("New path").fill(user.path)
+    press(page, "Preview")
+    page.get_by_text("4 to create").wait_for()
+    press(page, "Copy")
+    page.get_by_text("Copied to /apps").wait_for()
+
+    assert config(server, user) == CONFIG

@@ -104,7 +104,7 @@ async function describe({ path, stat }, what, button) {
       ? h(
           "p.doubt",
           {},
-          `${counted(owned, "of these is", "of these are")} ephemeral: owned by open sessions.`,
+          `${counted(owned, "of the listed children is", "of the listed children are")} ephemeral: owned by open sessions.`,
         )
       : null,
   );

@@ -4,7 +4,8 @@ import { ask } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
-import { namedText, shownName, when } from "/page/js/format.js";
+import { count, namedText, shownName, when } from "/page/js/format.js";
+import { historyReach } from "/page/js/history_reach.js";
 import { who } from "/page/js/node/history.js";
 import { PATIENCE_MS, restoreButton } from "/page/js/node/restore.js";
 import { address, escaped, nameOf } from "/page/js/paths.js";
@@ -21,7 +22,7 @@ export class DeletedTab {
   draw(body, path, node) {
     if (this.list?.path !== path || !body.contains(this.list.element)) {
       const element = h("div.deleted", {}, h("p.empty", { "aria-busy": "true" }, "Loading…"));
-      this.list = { path, element, isLoading: false };
+      this.list = { path, element, skip: 0, loads: 0, isLoading: false };
       replace(body, element);
     }
     this.list.wanted = `${node?.stat.children_revision} ${app.login.user}`;
@@ -44,37 +45,57 @@ async function refresh(list) {
 }
 
 async function load(list) {
-  const { path, element } = list;
-  const options = { query: { limit: LISTED }, patienceMs: PATIENCE_MS };
-  const content = await ask("GET", `/v1/deleted${escaped(path)}`, options).then(listed, (problem) =>
-    problemBox(problem, () => load(list)),
+  const { path, element, skip } = list;
+  const number = ++list.loads;
+  const options = { query: { limit: LISTED, skip }, patienceMs: PATIENCE_MS };
+  const content = await ask("GET", `/v1/deleted${escaped(path)}`, options).then(
+    (page) => listed(page, list),
+    (problem) => problemBox(problem, () => load(list)),
   );
+  if (number !== list.loads || !element.isConnected) return;
   // New rows push the others down, and the focus must follow its button.
   const label = element.contains(document.activeElement) && document.activeElement.ariaLabel;
   keepFocus(element, () => replace(element, content));
   if (label) [...element.querySelectorAll("[aria-label]")].find((it) => it.ariaLabel === label)?.focus();
 }
 
-function listed({ path, deleted, truncated, floor }) {
-  const scope = `Ephemeral znodes are not listed. History is retained after revision ${floor}.`;
-  if (!deleted.length) return empty("No children of this znode were deleted recently.", scope);
+function listed({ path, deleted, truncated, history }, list) {
+  const scope = h("span", {}, "Ephemeral znodes are not listed. ", historyReach(history));
+  if (!deleted.length && !list.skip) return empty("No children of this znode were deleted recently.", scope);
   const missing = deleted.filter(({ exists }) => !exists);
   const headings = [["Name"], ["Deleted"], ["Deleted by"], [""]];
   return [
+    truncated || list.skip ? pager(list, deleted.length, truncated) : null,
     table("Deleted children, newest first", headings, deleted.map(row)),
-    h(
-      "p.empty.small",
-      {},
-      truncated ? `These are the latest ${LISTED}. ` : null,
-      missing.length > 1 ? allAtOnce(path, missing.at(-1)) : null,
-      scope,
-    ),
+    missing.length > 1 ? allAtOnce(path, missing.at(-1)) : null,
+    h("p.empty.small", {}, truncated ? "Older deletes are on the next page. " : null, scope),
   ];
+}
+
+function pager(list, length, hasOlder) {
+  const { skip } = list;
+  const button = (text, to, isPossible) => {
+    const onclick = () => load(Object.assign(list, { skip: to }));
+    return h("button.small", { type: "button", "aria-label": `${text} deletes`, disabled: !isPossible, onclick }, text);
+  };
+  const range = length ? `Deleted children ${count(skip + 1)} to ${count(skip + length)}` : "There are no older deletes";
+  return h(
+    "div.deleted-bar",
+    {},
+    h("span.muted.grow", {}, range, hasOlder ? "; there are older ones." : "."),
+    button("Newer", skip - LISTED, skip > 0),
+    button("Older", skip + LISTED, hasOlder),
+  );
 }
 
 function allAtOnce(path, oldest) {
   const link = h("a", { href: address("tree", path, { at: oldest.revision - 1, tab: "value" }) }, "past tree");
-  return ["To restore them all, restore this znode from the ", link, ", which also undoes other changes since then. "];
+  return h(
+    "div.deleted-bar",
+    {},
+    h("span.muted.grow", {}, "Recreate what existed before these deletes, or look at the ", link, " first."),
+    restoreButton("Restore together", "Restore together", { path, deletedAt: oldest.revision }),
+  );
 }
 
 function row(entry) {

@@ -9,6 +9,7 @@ import { icon } from "/page/js/icons.js";
 import { address, escaped, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 import { accessTab } from "/page/js/node/access.js";
 import { detailsTab } from "/page/js/node/details.js";
+import { askCopy } from "/page/js/node/copy.js";
 import { askDelete } from "/page/js/node/delete.js";
 import { DeletedTab } from "/page/js/node/deleted.js";
 import { askCreate, askEdit } from "/page/js/node/edit.js";
@@ -218,6 +219,7 @@ export class NodePane {
       {},
       h("button", { type: "button", onclick: () => askCreate(this.path) }, icon("plus"), "Create"),
       h("button", { type: "button", onclick: () => askEdit(this.node) }, icon("edit"), "Edit"),
+      this.path === ROOT ? null : h("button", { type: "button", onclick: () => askCopy(this.path) }, icon("copy"), "Copy"),
       this.path === ROOT
         ? null
         : h("button", { type: "button", onclick: () => this.remove() }, icon("trash"), "Delete"),

@@ -1,11 +1,12 @@
-// Restoring from history: a dialog that shows the difference, and then applies exactly that.
+// Restoring from history, or copying: a dialog that shows the difference, and then applies exactly that.
 
 import { ask } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { problemBox } from "/page/js/controls.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
-import { count, moment, namedText } from "/page/js/format.js";
+import { count, counted, moment, namedText } from "/page/js/format.js";
+import { fromBackup } from "/page/js/history_reach.js";
 import { signIn } from "/page/js/login.js";
 import { changeList, summary } from "/page/js/node/restore_changes.js";
 import { escaped } from "/page/js/paths.js";
@@ -13,6 +14,8 @@ import { escaped } from "/page/js/paths.js";
 /** Reading the history of a large subtree takes longer than other requests. */
 export const PATIENCE_MS = 600_000;
 const LISTED = 500;
+const RESTORING = { action: "Restore", doing: "Restoring", done: "Restored", past: "restored", input: "history" };
+const COPYING = { action: "Copy", doing: "Copying to", done: "Copied to", past: "copied", input: "subtree" };
 
 export function restoreButton(text, label, target) {
   return h("button.small", { type: "button", "aria-label": label, onclick: () => askRestore(target) }, text);
@@ -20,7 +23,9 @@ export function restoreButton(text, label, target) {
 
 /**
  * `target` is { path, revision, recursive }, or { path, deletedAt } to undo a delete together with
- * the deletes of the descendants that led up to it.
+ * the deletes of the descendants that led up to it. That recreates only what is missing, unless the
+ * user chooses otherwise. { path, revisions, recursive } undoes a restore, and { path, source }
+ * copies a subtree.
  */
 export function askRestore(target) {
   if (app.isSignedIn) {
@@ -32,25 +37,31 @@ export function askRestore(target) {
 }
 
 class RestoreDialog {
-  constructor({ path, deletedAt, revision = deletedAt - 1, recursive = deletedAt !== undefined }) {
+  constructor({ path, deletedAt, source, revisions, revision = deletedAt && deletedAt - 1, recursive = false }) {
     this.path = path;
     this.url = `/v1/revert${escaped(path)}`;
-    this.wanted = { revision, recursive, skip_counters: false };
+    this.isUndelete = deletedAt !== undefined;
+    const adds = this.isUndelete || source !== undefined;
+    this.wanted = { revision, revisions, source, recursive: recursive || adds, only_missing: adds, skip_counters: false };
+    this.words = source ? COPYING : RESTORING;
     /** The preview that is on display, and the arguments that gave it. */
     this.shown = null;
-    this.isUndelete = deletedAt !== undefined;
+    /** If other clients' writes interrupted the delete, the revision before its last part. */
+    this.lastPart = null;
     this.isRestored = false;
     this.view = h("div.restore", { "aria-live": "polite" });
     this.options = {
+      missing: this.option("Only create missing znodes; leave existing ones as they are", "only_missing"),
       recursive: this.option("Include descendants", "recursive"),
       counters: this.option("Do not advance sequence counters; sequential names can repeat", "skip_counters"),
     };
-    this.options.recursive.hidden = !recursive || this.isUndelete;
+    this.options.missing.hidden = revisions !== undefined;
+    this.options.recursive.hidden = !recursive;
     this.options.counters.hidden = true;
     const { dialog, button, close } = openDialog({
-      title: `Restore ${namedText(path)}`,
-      body: [this.view, this.options.recursive, this.options.counters],
-      action: "Restore",
+      title: source ? `Copy ${namedText(source)} to ${namedText(path)}` : `Restore ${namedText(path)}`,
+      body: [this.view, ...Object.values(this.options)],
+      action: this.words.action,
       isWide: true,
       submit: () => this.apply(),
     });
@@ -59,7 +70,9 @@ class RestoreDialog {
       this.cancel.abort();
       if (this.isRestored) app.dispatchEvent(new CustomEvent("restored", { detail: path }));
     });
-    this.preview({ wholeSeries: this.isUndelete });
+    /** Whether the start of the delete has yet to be found. */
+    this.isSeeking = this.isUndelete;
+    this.preview();
   }
 
   option(text, name) {
@@ -70,30 +83,34 @@ class RestoreDialog {
     return h("label.choice", {}, h("input", { type: "checkbox", checked: this.wanted[name], onchange }), text);
   }
 
-  async preview({ wholeSeries = false } = {}) {
+  async preview() {
     this.cancel?.abort();
     this.cancel = new AbortController();
     const { signal } = this.cancel;
     const wanted = { ...this.wanted };
     this.shown = null;
     this.button.disabled = true;
-    this.draw(h("p.muted", { "aria-busy": "true" }, "Reading the history…"));
+    this.draw(h("p.muted", { "aria-busy": "true" }, `Reading the ${this.words.input}…`));
     let plan;
     try {
       plan = await ask("GET", this.url, { query: { ...wanted, limit: LISTED }, signal, patienceMs: PATIENCE_MS });
     } catch (problem) {
-      if (!signal.aborted) this.draw(problemBox(problem, () => this.preview({ wholeSeries })));
+      if (!signal.aborted) this.draw(problemBox(problem, () => this.preview()));
       return;
     }
-    if (wholeSeries && plan.before_deletes) {
-      await this.goTo(plan.before_deletes);
+    if (signal.aborted) return;
+    const start = this.isSeeking && (plan.before_deletes ?? plan.before_interrupted_deletes);
+    if (start) {
+      if (!plan.before_deletes) this.lastPart ??= plan.revision;
+      await this.goTo(start);
       return;
     }
+    this.isSeeking = false;
     if (plan.operations) this.shown = { ...wanted, fingerprint: plan.fingerprint };
     this.button.disabled = !plan.operations;
     if (plan.slow_counters) this.options.counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
-    this.draw(summary(plan, this.isUndelete), this.warnings(plan), changeList(plan));
+    this.draw(summary(plan, wanted, this.isUndelete), this.warnings(plan), changeList(plan));
   }
 
   goTo(revision) {
@@ -114,17 +131,27 @@ class RestoreDialog {
       this.isUndelete = false;
       this.goTo(plan.earlier_deletes.before);
     };
+    const later = () => {
+      const revision = this.lastPart;
+      Object.assign(this, { isUndelete: false, lastPart: null });
+      this.goTo(revision);
+    };
     const warnings = [
+      this.isUndelete && this.lastPart && [
+        "Other clients wrote to this subtree while it was being deleted. Those writes are not restored. ",
+        h("button.small", { type: "button", onclick: later }, "Undo only the deletes after them"),
+      ],
       plan.before_deletes && [
         "This revision is in the middle of a series of deletes, so some znodes would stay deleted. ",
         h("button.small", { type: "button", onclick: earlier }, "Go back to before the first delete"),
       ],
       plan.earlier_deletes && [
-        "Other znodes in this subtree were deleted earlier, and would stay deleted. " +
-          `Including them returns the whole subtree to ${moment(plan.earlier_deletes.wall_ms)}. `,
+        leftDeleted(plan.earlier_deletes, this.wanted),
         h("button.small", { type: "button", onclick: further }, "Include earlier deletes"),
       ],
-      plan.revision <= plan.floor && "The history starts here. Znodes that were deleted earlier are not restored.",
+      plan.revision > 0 && plan.revision <= plan.floor && ["The history starts here. ", fromBackup()],
+      plan.differing && `${counted(plan.differing, "existing znode differs", "existing znodes differ")} and will not be changed.`,
+      plan.jobs && `This creates ${counted(plan.jobs, "queue item")}. Jobs that were already done would run again.`,
       !plan.atomic &&
         `This takes several transactions (${count(plan.operations)} operations), so it is not atomic: ` +
           "clients will see intermediate states, and it can stop halfway.",
@@ -136,25 +163,25 @@ class RestoreDialog {
 
   async apply() {
     if (!this.shown) throw new Error("There is no difference to apply.");
-    this.draw(h("p.muted", { "aria-busy": "true" }, "Restoring… Closing this dialog does not stop it."));
+    this.draw(h("p.muted", { "aria-busy": "true" }, "Writing… Closing this dialog does not stop it."));
     const body = this.shown;
     this.shown = null;
     try {
       await app.write("POST", this.url, { body, patienceMs: PATIENCE_MS });
     } catch (problem) {
-      if (!this.dialog.open) toast(`Restoring ${namedText(this.path)} failed: ${problem.message}`);
+      if (!this.dialog.open) toast(`${this.words.doing} ${namedText(this.path)} failed: ${problem.message}`);
       else await this.preview();
       throw this.explained(problem);
     }
     this.isRestored = true;
-    toast(`Restored ${namedText(this.path)}.`);
+    toast(`${this.words.done} ${namedText(this.path)}.`);
   }
 
   explained(problem) {
     const { undo } = problem.more;
     // Without a new difference, a browser or proxy may have repeated a request that succeeded.
     if (problem.code === "compare" && this.shown)
-      problem.message = "Another client has made a change, so nothing was restored. Review the new difference.";
+      problem.message = `Another client has made a change, so nothing was ${this.words.past}. Review the new difference.`;
     if (undo) {
       problem.message += ". The difference now shows what is left.";
       const onclick = () => {
@@ -165,4 +192,10 @@ class RestoreDialog {
     }
     return problem;
   }
+}
+
+function leftDeleted({ count: number, wall_ms }, { only_missing }) {
+  const which = number ? counted(number, "other znode was", "other znodes were") : "An unknown number of znodes were";
+  const effect = only_missing ? "recreates every missing znode as it was at" : "returns the whole subtree to";
+  return `${which} deleted earlier, and would stay deleted. Going further back ${effect} ${moment(wall_ms)}. `;
 }

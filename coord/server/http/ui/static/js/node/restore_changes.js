@@ -10,11 +10,18 @@ const TONES = { create: "good", delete: "bad", change: "accent", replace: "doubt
 const OPEN_MAX = 3;
 const OPEN_ACL = "world:anyone read, write, create, delete, admin";
 
-export function summary({ revision, counts, operations }, isUndelete) {
-  if (!operations) return h("p", {}, `There is nothing to restore from revision ${revision}.`);
+export function summary({ revision, counts, operations }, wanted, isUndelete) {
+  if (!operations)
+    return h("p", {}, `There is nothing to ${wanted.source ? "copy" : `restore from revision ${revision}`}.`);
   const totals = Object.entries(counts).map(([action, number]) => `${count(number)} to ${action}`);
-  const goal = isUndelete ? "To return to the state before the delete" : `To return to revision ${revision}`;
-  return h("p", {}, `${goal}: `, h("b", {}, totals.join(", ")), ".");
+  return h("p", {}, `${goal(wanted, isUndelete)}: `, h("b", {}, totals.join(", ")), ".");
+}
+
+function goal({ source, revision, revisions, only_missing }, isUndelete) {
+  if (source) return "To make the copy";
+  if (revisions) return "To undo what was written";
+  const state = isUndelete ? "the state before the delete" : `revision ${revision}`;
+  return only_missing ? `To recreate what is missing from ${state}` : `To return to ${state}`;
 }
 
 export function changeList({ changes, counts }) {

@@ -4,6 +4,7 @@ import { get } from "/page/js/api.js";
 import { badge, panel, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { bytes, count, duration, when, whyLeading } from "/page/js/format.js";
+import { historyReach } from "/page/js/history_reach.js";
 import { icon } from "/page/js/icons.js";
 import { PollingView } from "/page/js/views/polling.js";
 import { Chart } from "/page/js/views/chart.js";
@@ -66,6 +67,7 @@ export class ClusterView extends PollingView {
       headline(cluster, ready),
       ...findings(cluster.diagnosis),
       panel("Members", membersTable(cluster), digests(cluster)),
+      panel("History", h("p.panel-body", {}, historyReach(cluster.history))),
       h(
         "div.columns",
         {},
@@ -198,8 +200,8 @@ function memberCells(member, cluster) {
     status?.digest
       ? h(
           "span.mono.faint",
-          { title: `at revision ${status.digest.revision}` },
-          String(status.digest.value).slice(0, 8),
+          { title: `${status.digest.value} at revision ${status.digest.revision}` },
+          `${String(status.digest.value).slice(0, 8)}…`,
         )
       : h("span.faint", {}, "—"),
     h("span.nowrap", {}, known(status?.uptime_ms, duration)),

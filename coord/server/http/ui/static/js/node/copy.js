@@ -1,0 +1,31 @@
+// Copying a subtree: asks for the new path, and then shows the same preview as a restore.
+
+import { field, openDialog } from "/page/js/dialogs.js";
+import { h } from "/page/js/dom.js";
+import { namedText } from "/page/js/format.js";
+import { askRestore } from "/page/js/node/restore.js";
+
+export function askCopy(source) {
+  const input = h("input.mono", { value: `${source}-copy`, required: true, autocomplete: "off", spellcheck: "false" });
+  let path = null;
+  const { dialog } = openDialog({
+    title: `Copy ${namedText(source)}`,
+    body: field("New path", input, "The znode and its descendants are copied with their values, ACLs and types."),
+    action: "Preview",
+    submit: () => {
+      path = checked(input.value, source);
+    },
+  });
+  dialog.addEventListener("close", () => path && askRestore({ path, source }));
+  input.select();
+  input.focus();
+}
+
+/** The browser would resolve "." and ".." in the request's URL before the server could refuse them. */
+function checked(path, source) {
+  const [start, ...names] = path.split("/");
+  if (start || names.some((name) => ["", ".", ".."].includes(name)))
+    throw new Error('The path must start with "/", and none of its names can be empty, "." or "..".');
+  if (`${source}/`.startsWith(`${path}/`)) throw new Error("Choose a path other than this znode and its ancestors.");
+  return path;
+}
