@@ -48,7 +48,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
         ),
         "mirror": Entry("mirror.command", "mirror_group", "Copy files to or from a subtree."),
         "history": Entry("data.history", "history_command", "Show a znode's past changes."),
-        "revert": Entry("data.revert.command", "revert_command", "Undo changes from history."),
+        "revert": Entry("data.revert.command", "revert_command", "Undo changes to znodes."),
     },
     "Coordination": {
         "elect": Entry("locks.commands", "elect_command", "Run a command as the elected leader."),

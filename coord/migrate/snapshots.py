@@ -13,8 +13,8 @@ from __future__ import annotations
 import gzip
 import struct
 import zlib
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -63,6 +63,14 @@ class _Stream:
     def checksum(self) -> int:
         return zlib.adler32(self._buffer[: self._at], self._checksum)
 
+    def is_at_end(self) -> bool:
+        return self._at == len(self._buffer) and not any(self._blocks)
+
+    def verify(self) -> None:
+        """Read a checksum, and compare it with that of the preceding bytes."""
+        if self.checksum() != _LONG.unpack(self.take(_LONG.size))[0]:
+            raise ValueError("its checksum does not match")
+
     def _fill(self, size: int) -> None:
         if not 0 <= size <= FIELD_BYTES_MAX:
             raise ValueError(f"a field has the invalid length {size}")
@@ -84,20 +92,45 @@ def read_snapshot(path: Path, staging: Staging, reporter: Reporter) -> digests.D
     Returns the digest that ZooKeeper's tree had when the last znode was saved, if the file has one.
     """
     staging.clear()
+    with _opened(path) as stream:
+        for _ in range(stream.integer()):
+            session, timeout_ms = _SESSION.unpack(stream.take(_SESSION.size))
+            staging.sessions[session] = timeout_ms
+        znodes = _znodes(stream, _acls(stream))
+        staging.put(counted(znodes, f"znodes read from {path.name}", reporter))
+        stream.verify()
+        return _digest(stream)
+
+
+def read_export(path: Path, is_wanted: Callable[[bytes], bool], reporter: Reporter) -> list[Znode]:
+    """Check every byte of an export, and return the znodes whose paths are wanted.
+
+    Raises CorruptionError, OSError. A snapshot with sessions or a digest is refused: ZooKeeper
+    wrote it while its tree was changing, so it is consistent only together with the log.
+    """
+    refusal = "it is damaged, or is a ZooKeeper snapshot, which only `coord import` reads"
+    with _opened(path) as stream:
+        if stream.integer():
+            raise ValueError(refusal)
+        znodes = counted(_znodes(stream, _acls(stream)), f"znodes read from {path.name}", reporter)
+        found = [znode for znode in znodes if is_wanted(znode.path)]
+        stream.verify()
+        has_ended = stream.take(stream.integer()) == _END and stream.is_at_end()
+        if not has_ended or any(znode.owner for znode in found):
+            raise ValueError(refusal)
+        return found
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[_Stream]:
+    """The bytes that follow the header."""
     try:
         with path.open("rb") as file:
             stream = _Stream(_blocks(file))
             magic, version, _ = _HEADER.unpack(stream.take(_HEADER.size))
             if (magic, version) != (_MAGIC, _VERSION):
                 raise ValueError("it is not a ZooKeeper snapshot or a coord export")
-            for _ in range(stream.integer()):
-                session, timeout_ms = _SESSION.unpack(stream.take(_SESSION.size))
-                staging.sessions[session] = timeout_ms
-            znodes = _znodes(stream, _acls(stream))
-            staging.put(counted(znodes, f"znodes read from {path.name}", reporter))
-            if stream.checksum() != _LONG.unpack(stream.take(_LONG.size))[0]:
-                raise ValueError("its checksum does not match")
-            return _digest(stream)
+            yield stream
     except (ValueError, EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise CorruptionError(f"{path}: {error}") from error
 

@@ -7,10 +7,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from coord.model import requests as rq
-from coord.model.acl import CREATE, DELETE, Acl
+from coord.model.acl import ALL, CREATE, DELETE, OPEN, Acl
 from coord.model.errors import NoNodeError, UnimplementedError
 from coord.model.znode import CreateMode, Stat
 from coord.revert.moment import Moment
+from coord.revert.names import ancestors_of
 
 _TOO_OLD: Final = "this server is too old for `coord revert`; upgrade it"
 
@@ -25,6 +26,10 @@ class State(NamedTuple):
     ttl_ms: int
     granted: int
     """What ``acl`` allows the caller."""
+
+
+EMPTY: Final = State(b"", Stat(*[0] * 11), OPEN, CreateMode.PERSISTENT, 0, ALL)
+"""A new znode with the default value, ACL and type."""
 
 
 class Changed(NamedTuple):
@@ -93,6 +98,31 @@ async def read_past(
         position = page["next"]
         cursor = position and {"since": position[0], "skip": position[1], "until": past.until}
     return past
+
+
+async def read_current(
+    ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]],
+    path: str,
+    recursive: bool,
+    on_page: Callable[[int], None],
+) -> dict[str, State]:
+    """What exists of the subtree and its ancestors, for ``saved.compare``. Raises NoAuthError."""
+    too_old = UnimplementedError("this server is too old for `coord revert --from`; upgrade it")
+    scope = {"path": path, "recursive": recursive, "current": True}
+    found: dict[str, State] = {}
+    after: str | None = ""
+    while after is not None:
+        try:
+            page, *others = await ask(rq.Admin(rq.HISTORY, {**scope, "after": after}))
+        except NoNodeError:
+            raise too_old from None
+        if others:
+            raise too_old
+        found |= {name: state for name, row in page["states"].items() if (state := _state(row))}
+        on_page(len(found))
+        after = page["next"]
+    # The server lists only the nearest ancestor. Of the others, it matters only that they exist.
+    return dict.fromkeys(ancestors_of(min(found, key=len, default=path)), EMPTY) | found
 
 
 async def revision_before_deletes(

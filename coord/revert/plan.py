@@ -20,6 +20,7 @@ from coord.revert.names import is_system, sequence_number
 from coord.revert.past import Changed, Past, State
 
 Action = Literal["create", "change", "replace", "delete", "skip"]
+_DIFFERS: Final = "exists, but differs"
 
 
 class Item(NamedTuple):
@@ -70,22 +71,16 @@ def plan_revert(
     actions are "create" and "skip"."""
     plan = Plan()
     items: dict[str, Item] = {}
-    for path, znode in past.znodes.items():
+    for path in past.znodes:
         yield
-        item = _item(path, znode) if len(path) >= len(root) else None
-        if item is None or (only_missing and znode.then is None):
-            continue
-        if not (_protection(path, znode.then) or _protection(path, znode.now)):
-            if path in past.kept:
-                item = Item("skip", path, znode, past.kept[path])
-            elif only_missing and znode.now:
-                item = Item("skip", path, znode, "exists, but differs")
-                plan.differing += 1
-        items[path] = item
+        item = _allowed_item(path, past, only_missing) if len(path) >= len(root) else None
+        if item is not None:
+            items[path] = item
+            plan.differing += item.note == _DIFFERS
     if root in items and items[root].action == "create":
         for path, znode in past.znodes.items():
             if len(path) < len(root) and znode.now is None:
-                item = _item(path, znode)
+                item = _allowed_item(path, past, only_missing)
                 if item is not None:
                     items[path] = item._replace(note=item.note or "missing parent")
     paths = yield from sorted_in_steps(list(items))
@@ -127,6 +122,15 @@ def can_send(entry: Acl) -> bool:
 def is_redacted(entry: Acl) -> bool:
     """Whether the server has hidden this entry's password hash."""
     return entry.scheme == "digest" and entry.id.endswith(":x")
+
+
+def _allowed_item(path: str, past: Past, only_missing: bool) -> Item | None:
+    znode = past.znodes[path]
+    item = None if only_missing and znode.then is None else _item(path, znode)
+    if item is None or _protection(path, znode.then) or _protection(path, znode.now):
+        return item
+    reason = past.kept.get(path, _DIFFERS if only_missing and znode.now else "")
+    return Item("skip", path, znode, reason) if reason else item
 
 
 def _item(path: str, znode: Changed) -> Item | None:

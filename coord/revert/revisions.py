@@ -12,8 +12,10 @@ from typing import Any
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError
 from coord.model.limits import REVISION_MAX
+from coord.model.paths import parent_of
+from coord.model.znode import CreateMode
 from coord.revert.moment import Moment
-from coord.revert.past import Past, read_past
+from coord.revert.past import Changed, Past, read_past
 
 Span = tuple[int, int]
 """The first and the last of some consecutive revisions."""
@@ -63,6 +65,7 @@ async def read_revisions(
             ask, path, Moment(since), recursive, lambda count: on_page(known + count), until
         )
 
+    gone: dict[str, Changed] = {}
     gap_ends = [*(first - 1 for first, _ in spans[1:]), 0]
     for (first, last), gap_end in zip(spans, gap_ends, strict=True):
         own = await read(first - 1, last)
@@ -76,4 +79,21 @@ async def read_revisions(
         others = await read(last, gap_end)
         past.kept |= {it: "changed again since" for it in others.znodes if it in past.znodes}
         past.until = others.until
+        gone = {it: znode for it, znode in others.znodes.items() if not znode.now} | gone
+    _add_deleted_parents(past, gone)
     return past
+
+
+def _add_deleted_parents(past: Past, gone: dict[str, Changed]) -> None:
+    """The server deletes an emptied container or TTL znode in a revision of its own, which must be
+    undone as well. Any other parent was deleted on purpose."""
+    waiting = [it for it, znode in past.znodes.items() if znode.then and it not in past.kept]
+    while waiting:
+        parent = parent_of(waiting.pop())
+        if znode := gone.pop(parent, None):
+            past.znodes.setdefault(parent, znode)
+            if znode.then and znode.then.mode is not CreateMode.PERSISTENT:
+                past.kept.pop(parent, None)
+                waiting.append(parent)
+            else:
+                past.kept[parent] = "deleted since"

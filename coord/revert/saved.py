@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from coord.model.acl import ALL, CREATE, DELETE, OPEN, Acl
+from coord.model.acl import ALL, CREATE, DELETE, WRITE, Acl
 from coord.model.errors import NoNodeError
 from coord.model.paths import ROOT, check_path, parent_of
 from coord.model.steps import Steps
-from coord.model.znode import CreateMode, Stat
+from coord.model.znode import CreateMode
 from coord.revert.names import ancestors_of, is_system, is_within, sequence_number
-from coord.revert.past import Changed, Past, State
+from coord.revert.past import EMPTY, Changed, Past, State
 from coord.revert.plan import is_redacted
 
-_NEW_PARENT: Final = State(b"", Stat(*[0] * 11), OPEN, CreateMode.PERSISTENT, 0, ALL)
+_WRITING: Final = WRITE | CREATE | DELETE
 
 
 class Saved(NamedTuple):
@@ -46,7 +46,7 @@ def compare(
     past = Past()
     for path in ancestors_of(root):
         original = saved.znodes.get(path) if root == saved.root else None
-        wanted[path] = current.get(path) or original or _NEW_PARENT
+        wanted[path] = current.get(path) or original or EMPTY
     for path in {**wanted, **current}:
         yield
         then, now = wanted.get(path), current.get(path)
@@ -100,7 +100,11 @@ def _comparable(then: State, now: State, *, has_type: bool) -> State:
     if not (has_type or then.mode.is_ephemeral):
         then = then._replace(mode=now.mode, ttl_ms=now.ttl_ms)
     acl = tuple(map(_redacted, then.acl)) if any(map(is_redacted, now.acl)) else then.acl
-    return then._replace(acl=now.acl, granted=now.granted) if acl == now.acl else then
+    if acl == now.acl:
+        return then._replace(acl=now.acl, granted=now.granted)
+    # What the saved ACL allows the caller is unknown. If the current one allows every write, assume
+    # the worst, so that the ACL is restored last.
+    return then._replace(granted=0 if now.granted & _WRITING == _WRITING else ALL)
 
 
 def _redacted(entry: Acl) -> Acl:

@@ -81,7 +81,7 @@ def restore_command(
     Start the other servers with empty directories and `coord serve --join`, then add them with
     `coord member add`.
     """
-    from coord.cli.server.backup_input import decompressed, is_export
+    from coord.cli.common.backup_input import decompressed, is_export
     from coord.store.datadir.restore import restore
     from coord.store.datadir.restore_revision import clock_revision
 

@@ -11,9 +11,9 @@ from typing import Any
 import click
 
 from coord.cli.common import exits, output, report
+from coord.cli.common.backup_input import NotCheckedError, decompressed, is_export
 from coord.cli.common.progress import Progress
 from coord.cli.common.signals import terminating
-from coord.cli.server.backup_input import NotCheckedError, decompressed, is_export
 from coord.migrate.replay import read_file
 from coord.migrate.staging import staged
 from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError

@@ -54,6 +54,7 @@ from coord.node.admin.inspection import REPORTS, Inspector
 from coord.node.admin.peer_calls import Done, PeerCalls
 from coord.node.admin.search import search_page
 from coord.node.admin.subtree_history import changed_since_in_steps
+from coord.node.admin.subtree_states import current_states
 from coord.node.admin.usage import usage_page
 from coord.node.core.replacement import Addresses, tolerance
 from coord.node.gateway.auth.identity import user_names
@@ -488,6 +489,11 @@ class Admin:
         before = _integer(arguments, "before", 0) or None
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
         who = conn.identities_here if conn is not None else ()
+        if arguments.get("current"):
+            after, recursive = _text(arguments, "after"), bool(arguments.get("recursive"))
+            check_path(after or path)
+            page = yield from current_states(lambda: self.reader, path, after, recursive, who)
+            return [(yield from _encodable(page, list(page["states"].values())))]
         if arguments.get("since") is not None:
             page = yield from changed_since_in_steps(lambda: self.reader, path, arguments, who)
             states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]

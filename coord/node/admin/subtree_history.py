@@ -31,7 +31,7 @@ from coord.model.acl import (
 from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
-from coord.model.znode import CreateMode, children_created
+from coord.model.znode import children_created
 from coord.node.admin.arguments import integer_in
 from coord.node.admin.revision_times import revision_at
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
@@ -398,13 +398,7 @@ class _Page:
 
 
 def _metadata(path: str, record: bytes, who: authorization.Who) -> dict[str, Any]:
-    node, acl = Node.of(record), acl_of(record)
-    mode, ttl_ms = CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
-    if node.flags & znode_record.CONTAINER:
-        mode = CreateMode.CONTAINER
-    elif node.flags & znode_record.TTL:
-        mode = CreateMode.PERSISTENT_TTL
-        ttl_ms = znode_record.TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
+    acl, (mode, ttl_ms) = acl_of(record), znode_record.type_of(record)
     permissions = (READ, WRITE, CREATE, DELETE, ADMIN)
     return {
         "stat": record[znode_record.STAT_AT : znode_record.STAT_END],

@@ -23,7 +23,6 @@ import msgpack
 from coord.model.decoding import checked_fields, first_value_bytes, unpack
 from coord.model.errors import CorruptionError, NewerFormatError, StorageError
 from coord.raft.types import SnapshotMeta
-from coord.store.engine.durability import sync_data
 from coord.store.tables.tree_metadata import TreeMetadata
 
 SNAPSHOT_FORMAT: Final = 1
@@ -63,7 +62,7 @@ class SnapshotFile:
         NewerFormatError, StorageError."""
         self.path = path
         try:
-            self._fd = os.open(path, os.O_RDONLY)
+            self._fd = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
         except OSError as error:
             raise StorageError(f"{path}: {error.strerror}") from error
         try:
@@ -99,7 +98,11 @@ class SnapshotFile:
     def read(self, offset: int, size: int) -> bytes:
         """Up to ``size`` bytes at ``offset``. Raises StorageError."""
         try:
-            return os.pread(self._fd, size, offset)
+            if hasattr(os, "pread"):
+                return os.pread(self._fd, size, offset)
+            # Windows runs only the command line, which does not share the file.
+            os.lseek(self._fd, offset, os.SEEK_SET)
+            return os.read(self._fd, size)
         except OSError as error:
             raise StorageError(f"{self.path}: {error.strerror}") from error
 
@@ -148,6 +151,9 @@ def write_snapshot(path: Path, image: BinaryIO, metadata: TreeMetadata) -> None:
 
 
 def _write_durably(file: BinaryIO, data: bytes) -> None:
+    # Windows lacks what this module imports, and must still be able to read a backup.
+    from coord.store.engine.durability import sync_data  # noqa: PLC0415
+
     file.write(data)
     file.flush()
     sync_data(file.fileno())

@@ -48,8 +48,11 @@ def load_state(txn: ReadTxn, tables: Tables) -> State | None:
     Raises CorruptionError, NewerFormatError.
     """
     record = txn.get(STATE, None, tables.meta)
-    if record is None:
-        return None
+    return None if record is None else decode_state(record)
+
+
+def decode_state(record: bytes) -> State:
+    """The inverse of ``State.encode``. Raises CorruptionError, NewerFormatError."""
     try:
         fields = unpack(unseal("meta", STATE, record))
         version = fields[0] if type(fields) is list and fields else None

@@ -24,6 +24,7 @@ from coord.model import acl as acls
 from coord.model.acl import Acl
 from coord.model.errors import InvalidAclError
 from coord.model.features import LEVEL_2, Bounds
+from coord.model.znode import CreateMode
 
 BLOB: Final = 1
 TTL: Final = 2
@@ -157,6 +158,16 @@ def raw_path_of(record: bytes) -> bytes:
 
 def path_of(record: bytes) -> str:
     return raw_path_of(record).decode()
+
+
+def type_of(record: bytes) -> tuple[CreateMode, int]:
+    """The mode and the TTL in milliseconds that create a znode of this type."""
+    node = Node.of(record)
+    if node.flags & CONTAINER:
+        return CreateMode.CONTAINER, 0
+    if node.flags & TTL:
+        return CreateMode.PERSISTENT_TTL, TTL_FIELDS.unpack_from(record, node.ttl_at)[0]
+    return CreateMode.EPHEMERAL if node.owner else CreateMode.PERSISTENT, 0
 
 
 def acl_of(record: bytes) -> tuple[Acl, ...]:

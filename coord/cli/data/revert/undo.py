@@ -9,8 +9,13 @@ from click.core import ParameterSource
 
 
 def revert_line(hosts: str, path: str, revision: int, *, recursive: bool) -> str:
+    """The command that goes back to ``revision``."""
+    return command_line(hosts, [path, "--to", str(revision)], recursive=recursive)
+
+
+def command_line(hosts: str, arguments: list[str], *, recursive: bool) -> str:
     """It includes ``hosts`` only if the running command was given --hosts."""
-    words = ["coord", "revert", path, "--to", str(revision), *["--recursive"] * recursive]
+    words = ["coord", "revert", *arguments, *["--recursive"] * recursive]
     if click.get_current_context().get_parameter_source("hosts") is ParameterSource.COMMANDLINE:
         words += ["--hosts", hosts]
     return shlex.join(words)

@@ -1,4 +1,4 @@
-"""Recognise the file that ``coord verify`` or ``coord restore`` was given, and decompress it."""
+"""Recognise the backup or export that a command was given, and decompress it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _GZIP: Final = b"\x1f\x8b"
 _EXPORT: Final = (b"ZKSN", b"\x82SNA")
 """ZooKeeper's snapshot format, plain or compressed with snappy."""
 _OTHER_COMPRESSION: Final = {b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zX": "xz", b"BZh": "bzip2"}
-_MAGIC_BYTES: Final = 4
+_MAGIC_BYTES: Final = 32
 
 
 class NotCheckedError(StorageError):
@@ -27,11 +27,16 @@ class NotCheckedError(StorageError):
 
 def is_export(source: Path) -> bool:
     """Whether ``source`` comes from ``coord export`` or from ZooKeeper."""
+    return plain_start(source).startswith(_EXPORT)
+
+
+def plain_start(source: Path) -> bytes:
+    """The first bytes of ``source``, after undoing gzip."""
     start = _start(source)
     if start.startswith(_GZIP):
         with suppress(OSError, EOFError, zlib.error), gzip.open(source) as file:
             start = file.read(_MAGIC_BYTES)
-    return start in _EXPORT
+    return start
 
 
 @contextmanager

@@ -1,0 +1,187 @@
+"""Where a revert finds its target: at a point in the history, before some writes, or in a file."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from coord.cli.common import context, output
+from coord.cli.common.context import Target
+from coord.cli.common.progress import Progress
+from coord.cli.data.revert.files import Origin, read_subtree
+from coord.cli.data.revert.series import choose_backup
+from coord.cli.data.revert.undo import command_line
+from coord.model import requests as rq
+from coord.model.errors import CompactedError
+from coord.model.paths import ROOT
+from coord.model.steps import to_end
+from coord.revert import past as history
+from coord.revert.moment import Moment
+from coord.revert.past import Past, State
+from coord.revert.revisions import Span, format_spans, read_revisions
+from coord.revert.saved import compare
+from coord_client.operations import Kind
+
+if TYPE_CHECKING:
+    from coord_client import Client
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The znodes to revert, and how to read them."""
+
+    target: Target
+    path: str
+    chroot: str
+    recursive: bool
+    flags: tuple[str, ...]
+    """The options that a suggested command must repeat."""
+    progress: Progress
+
+    @property
+    def root(self) -> str:
+        """``path`` with the chroot."""
+        return (self.chroot + self.path).removesuffix("/") or ROOT
+
+    def name(self, full: str) -> str:
+        """A path as the user writes it. The chroot and its ancestors are "/"."""
+        return full[len(self.chroot) :] or ROOT
+
+    def command(self, *source: str) -> str:
+        """The running command with another source."""
+        words = [self.path, *source, *self.flags]
+        return command_line(self.target.hosts, words, recursive=self.recursive)
+
+    async def ask(self, client: Client, request: rq.Admin) -> tuple[Any, ...]:
+        """The body of the reply."""
+        return (await context.limited(self.target, client.submit(request, Kind.READ))).body
+
+    def on_page(self, count: int) -> None:
+        """Show the progress of a read."""
+        if count:
+            self.progress.progress("znodes read from the cluster", count)
+
+    async def changed(self, client: Client, moment: Moment) -> Past:
+        """What has changed since ``moment``, including every acknowledged write."""
+        await client.sync(self.path)
+        ask = partial(self.ask, client)
+        return await history.read_past(ask, self.root, moment, self.recursive, self.on_page)
+
+    async def current(self, client: Client) -> dict[str, State]:
+        """The znodes after every acknowledged write."""
+        await client.sync(self.path)
+        ask = partial(self.ask, client)
+        return await history.read_current(ask, self.root, self.recursive, self.on_page)
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The target of a revert, compared with the current znodes."""
+
+    past: Past
+    title: str
+    """Completes "revert to"."""
+    options: list[str]
+    """Select the same target again."""
+    reread: Callable[[Client], Awaitable[dict[str, State | None]]]
+    """Returns the present state of at least those znodes that have changed since the comparison."""
+    before_deletes: int = 0
+    """The revision before the recursive delete that the target is in the middle of, if any."""
+    file: dict[str, Any] | None = None
+    """For ``--json``."""
+    notes: list[str] = field(default_factory=list)
+
+
+def from_history(scope: Scope, moment: Moment) -> Source:
+    """Raises NoNodeError for a path that is probably mistyped."""
+
+    async def read(client: Client) -> Source:
+        past = await scope.changed(client, moment)
+        await _require_known(scope, client, past)
+        before = await history.revision_before_deletes(partial(scope.ask, client), scope.root, past)
+        reread = partial(_changed_after, scope, past)
+        return Source(past, f"revision {past.since}", ["--to", str(past.since)], reread, before)
+
+    return _within_history(scope, moment, read)
+
+
+def before_revisions(scope: Scope, spans: list[Span]) -> Source:
+    """The znodes that these revisions changed, as they were before."""
+
+    async def read(client: Client) -> Source:
+        await client.sync(scope.path)
+        ask = partial(scope.ask, client)
+        past = await read_revisions(ask, scope.root, spans, scope.recursive, scope.on_page)
+        await _require_known(scope, client, past)
+        title, options = f"the state before revision {spans[0][0]}", ["--undo", format_spans(spans)]
+        return Source(past, title, options, partial(_changed_after, scope, past))
+
+    return _within_history(scope, Moment(spans[0][0] - 1), read)
+
+
+async def _require_known(scope: Scope, client: Client, past: Past) -> None:
+    if scope.root not in past.znodes and await client.exists(scope.path) is None:
+        raise history.never_existed(scope.path, past)
+
+
+async def _changed_after(scope: Scope, past: Past, client: Client) -> dict[str, State | None]:
+    later = await scope.changed(client, Moment(past.until))
+    return {path: znode.now for path, znode in later.znodes.items()}
+
+
+def _within_history(
+    scope: Scope, moment: Moment, read: Callable[[Client], Awaitable[Source]]
+) -> Source:
+    try:
+        return context.call(scope.target, read)
+    except CompactedError as error:
+        to = str(moment.revision or output.moment(moment.time_ms).replace(" ", "T"))
+        command = scope.command("--from", "BACKUP_DIRECTORY", "--to", to)
+        raise CompactedError(f"{error}. To restore from a backup, run: {command}") from error
+
+
+def from_file(scope: Scope, file: Path, moment: Moment | None, saved_path: str | None) -> Source:
+    """``file`` is a directory if there is a ``moment``. No session is open while files are read."""
+    cluster = context.call(scope.target, lambda client: client.admin.status())["cluster"]
+    if moment is not None:
+        file = choose_backup(file, moment, cluster, scope.progress)
+    root = saved_path or scope.root
+    origin, saved = read_subtree(file, root, scope.progress, recursive=scope.recursive)
+    current = context.call(scope.target, scope.current)
+    past = to_end(compare(saved, scope.root, current, same_cluster=origin.cluster == cluster))
+
+    async def reread(client: Client) -> dict[str, State | None]:
+        return {**dict.fromkeys(past.znodes), **await scope.current(client)}
+
+    notes = _describe(origin, cluster)
+    if not scope.recursive and saved.znodes[root].stat.children_created:
+        notes.append(f"znodes below {scope.path} were not compared; --recursive includes them")
+    kind = "export" if saved.is_export else "backup"
+    fields = {
+        "file": str(file),
+        "kind": kind,
+        "path": root,
+        "cluster": origin.cluster or None,
+        "same_cluster": origin.cluster == cluster if origin.cluster else None,
+        "revision": origin.revision or None,
+        "time_ms": origin.time_ms or None,
+    }
+    title = f"{saved_path} of the {kind}" if saved_path else f"the {kind}"
+    options = ["--from", str(file), *(["--from-path", saved_path] if saved_path else [])]
+    return Source(past, title, options, reread, file=fields, notes=notes)
+
+
+def _describe(origin: Origin, cluster: str) -> list[str]:
+    if not origin.cluster:
+        return [f"using the export {origin.file}, which does not record its cluster or its time"]
+    time = f", last write at {output.moment(origin.time_ms)}" if origin.time_ms else ""
+    notes = [f"using the backup {origin.file} (revision {origin.revision}{time})"]
+    if origin.cluster != cluster:
+        notes.append(
+            "warning: the backup is from another cluster, or from before a restore: its cluster is"
+            f" {origin.cluster[:8]} and this one is {cluster[:8]}"
+        )
+    return notes

@@ -1,0 +1,107 @@
+"""Reads the tables of an LMDB 0.9 file that does not change, without the LMDB library.
+
+The library is installed only with the server, maps the whole file, and can abort the process on a
+damaged page. This reader holds one page for each level of a B-tree, and raises CorruptionError. It
+knows what coord writes: named tables with unique keys, from a 64-bit little-endian machine.
+
+    page    number u64, unused u16, flags u16, end of the offsets u16, unused u16, node offsets u16…
+    node    size of the value u32, flags u16, size of the key u16, key, value
+
+In a branch page, a node's first six bytes are the number of a child page. A large value starts
+after the header of a page of its own, and its node holds the number of that page.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from coord.model.errors import CorruptionError
+
+_PAGE: Final = struct.Struct("<Q2xHH2x")
+_NODE: Final = struct.Struct("<IHH")
+_META: Final = struct.Struct("<40xI84xQ8xQ")
+"""The page size, the root page of the table of tables, and the transaction's number."""
+_TABLE: Final = struct.Struct("<40xQ")
+"""A table's root page."""
+_SIGNATURE: Final = struct.pack("<II", 0xBEEFC0DE, 1)
+_BRANCH: Final = 1
+_LARGE_VALUE: Final = 1
+_NO_PAGE: Final = 2**64 - 1
+_PAGE_BYTES_MAX: Final = 65_536
+_DEPTH_MAX: Final = 32
+
+
+def is_lmdb(start: bytes) -> bool:
+    """Whether a file that starts like this is in the format that ``Pages`` reads."""
+    return start.startswith(_SIGNATURE, _PAGE.size)
+
+
+class Pages:
+    """An LMDB file of ``length`` bytes, which ``read(offset, size)`` returns."""
+
+    def __init__(self, read: Callable[[int, int], bytes], length: int) -> None:
+        self._read, self._length = read, length
+        first = self._bytes(0, _META.size)
+        self._page_bytes: int = _META.unpack(first)[0]
+        if not is_lmdb(first) or self._page_bytes > _PAGE_BYTES_MAX:
+            raise CorruptionError("not an LMDB 0.9 file of a 64-bit little-endian machine")
+        metas = map(_META.unpack, (first, self._bytes(self._page_bytes, _META.size)))
+        _, root, _ = max(metas, key=lambda meta: meta[2])
+        tables = self._walk(root, b"", None, reverse=False, depth=0)
+        self._roots = {name: _unpack(_TABLE, record, 0)[0] for name, record in tables}
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        """The value of a key."""
+        return next((value for _, value in self.scan(table, key, key + b"\0")), None)
+
+    def scan(
+        self, table: str, start: bytes = b"", end: bytes | None = None, *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """The keys from ``start`` and before ``end``, with their values."""
+        if (root := self._roots.get(table.encode())) is None:
+            raise CorruptionError(f"the table {table} is missing")
+        return self._walk(root, start, end, reverse, 0)
+
+    def _walk(
+        self, number: int, start: bytes, end: bytes | None, reverse: bool, depth: int
+    ) -> Iterator[tuple[bytes, bytes]]:
+        if number == _NO_PAGE:
+            return
+        page = self._bytes(number * self._page_bytes, self._page_bytes)
+        recorded, kind, offsets_end = _unpack(_PAGE, page, 0)
+        if recorded != number or depth > _DEPTH_MAX or offsets_end < _PAGE.size:
+            raise CorruptionError(f"page {number} is damaged")
+        offsets = _unpack(struct.Struct(f"<{(offsets_end - _PAGE.size) // 2}H"), page, _PAGE.size)
+
+        def key_at(at: int) -> bytes:
+            return page[at + _NODE.size : at + _NODE.size + _unpack(_NODE, page, at)[2]]
+
+        # The first key of a branch page is not stored, so the searches start after it.
+        low = bisect_right(offsets, start, 1, key=key_at) - 1
+        high = len(offsets) if end is None else bisect_right(offsets, end, 1, key=key_at)
+        for at in offsets[low:high][:: -1 if reverse else 1]:
+            size, flags, key_bytes = _unpack(_NODE, page, at)
+            key, value_at = key_at(at), at + _NODE.size + key_bytes
+            if kind & _BRANCH:
+                yield from self._walk(flags << 32 | size, start, end, reverse, depth + 1)
+            elif key < start or (end is not None and key >= end):
+                continue
+            elif flags & _LARGE_VALUE:
+                first = int.from_bytes(page[value_at : value_at + 8], "little")
+                yield key, self._bytes(first * self._page_bytes + _PAGE.size, size)
+            else:
+                yield key, page[value_at : value_at + size]
+
+    def _bytes(self, offset: int, size: int) -> bytes:
+        if offset + size > self._length or len(data := self._read(offset, size)) < size:
+            raise CorruptionError("a page lies beyond the end of the file")
+        return data
+
+
+def _unpack(layout: struct.Struct, data: bytes, at: int) -> tuple[Any, ...]:
+    if at + layout.size > len(data):
+        raise CorruptionError("a record lies beyond the end of its page")
+    return layout.unpack_from(data, at)
