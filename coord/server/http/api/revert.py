@@ -27,19 +27,26 @@ from coord.model.errors import (
     ResultUnknownError,
 )
 from coord.model.limits import MIB, REVISION_MAX
+from coord.model.paths import check_path
 from coord.model.steps import Steps
 from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import encode_request
 from coord.protocol.native.requests import decode_request
 from coord.revert import writes
 from coord.revert.moment import Moment
-from coord.revert.past import Past, State, never_existed, read_past, revision_before_deletes
+from coord.revert.names import is_within
+from coord.revert.past import (
+    Past,
+    State,
+    never_existed,
+    read_current,
+    read_past,
+    revision_before_deletes,
+)
 from coord.revert.plan import Plan, plan_revert, value_changed
-from coord.server.http.backend.deleted import earlier_deletes, interrupted_delete
 from coord.revert.revisions import format_spans, parse_spans, read_revisions, spans_of
 from coord.revert.saved import Saved, compare
-from coord.revert.names import is_within
-from coord.model.paths import check_path
+from coord.server.http.backend.deleted import earlier_deletes, interrupted_delete
 from coord.server.http.common.errors import problem, word_of
 from coord.server.http.common.forms import MODES, acl_fields, value_fields
 from coord.server.http.common.json_chunks import Items
@@ -98,7 +105,7 @@ class _Wanted(NamedTuple):
 
 
 class _History:
-    """Reads pages of history with the caller's rights, and limits their total size."""
+    """Reads pages of history or of current znodes with the caller's rights, and limits their total size."""
 
     def __init__(self, call: Call, caller: Caller) -> None:
         self._call, self._caller = call, caller
@@ -111,8 +118,9 @@ class _History:
         await self._call.take_turn()
         for row in body[0].get("znodes", ()):
             self._count(row["path"], row["then"], row["now"])
-        for path, state in body[0].get("parents", {}).items():
-            self._count(path, state)
+        for name in ("parents", "states"):
+            for path, state in body[0].get(name, {}).items():
+                self._count(path, state)
         return body
 
     def _count(self, path: str, *states: dict[str, Any] | None) -> None:

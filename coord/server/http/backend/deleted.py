@@ -28,7 +28,7 @@ BATCH_PAUSE_MS_MAX: Final = 30_000
 def deleted_children(
     node: NodeAccess, parent: str, skip: int, count: int, who: authorization.Who
 ) -> Steps[dict[str, Earlier]]:
-    """By path, the last delete of each of up to ``count`` children, newest first, after the
+    """By path, the last delete of each of up to ``count`` children, newest first and without the
     first ``skip``. Ephemeral znodes cannot be restored and are left out. Raises NoAuthError.
 
     The parent and the child must both be readable, at the time of the delete and under their
