@@ -25,7 +25,7 @@ ROWS_IN_SIGHT: Final = 45
 LOOK_EVERY_S: Final = 4.0
 LOOK_SPREAD: Final = (0.2, 1.2)
 """The same as in coord/server/http/ui/static/js/tree."""
-NAMED: Final = re.compile(r'(?:src|href|from) ?=?"(/page/[^"]+)"')
+NAMED: Final = re.compile(r'(?:src|href|from) ?=?"\.?(/page/[^"]+)"')
 
 
 class Page:

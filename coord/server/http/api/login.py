@@ -13,7 +13,7 @@ from coord.model.requests import Auth
 from coord.server.http.audit import note_caller
 from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.forms import user_of
-from coord.server.http.common.logins import COOKIE, LOGIN_S, Login
+from coord.server.http.common.logins import COOKIE, LOGIN_S, Login, cookie_path
 from coord.server.http.common.params import member
 from coord.server.http.common.schemas import FLAG, MILLISECONDS, TEXT, obj, or_null
 from coord.server.http.context.answers import answer
@@ -52,7 +52,7 @@ async def sign_in(call: Call) -> web.StreamResponse:
         COOKIE,
         token,
         max_age=LOGIN_S,
-        path="/",
+        path=cookie_path(call.request),
         httponly=True,
         samesite="Strict",
         secure=call.request.secure or "X-Forwarded-Proto" in call.request.headers,
@@ -69,7 +69,7 @@ async def sign_out(call: Call) -> web.StreamResponse:
     """Forget the login."""
     call.services.logins.end(call.request)
     response = _told(call, None)
-    response.del_cookie(COOKIE, path="/", httponly=True, samesite="Strict")
+    response.del_cookie(COOKIE, path=cookie_path(call.request), httponly=True, samesite="Strict")
     return response
 
 

@@ -6,6 +6,7 @@ A login records proven identities only; roles and ACLs decide what the user may 
 from __future__ import annotations
 
 import hmac
+import re
 import secrets
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -23,6 +24,15 @@ LOGINS_MAX: Final = 1_000
 LOGIN_S: Final = 8 * 3_600
 _TOKEN_BYTES: Final = 32
 _SAFE: Final = frozenset({"GET", "HEAD"})
+_PREFIX: Final = re.compile(r"(/[\w.~%:@+-]+)+", re.ASCII)
+
+
+def cookie_path(request: web.Request) -> str:
+    """The path under which a proxy serves the UI. Limiting the cookie to it keeps the logins of
+    several clusters on one host apart. Any sender may name it, since it affects only its own
+    cookie."""
+    prefix = request.headers.get("X-Forwarded-Prefix", "").rstrip("/")
+    return f"{prefix}/" if _PREFIX.fullmatch(prefix) else "/"
 
 
 class Login(NamedTuple):
@@ -63,7 +73,7 @@ class Logins:
         login = self._known(request)
         if login is not None:
             _require_own_page(request, login)
-            del self._by_token[request.cookies[COOKIE]]
+            del self._by_token[self._token(request)]
 
     def of(self, request: web.Request) -> Login | None:
         """Who sends this. Raises AuthFailedError for a change whose cookie is no longer known or
@@ -76,8 +86,15 @@ class Logins:
         _require_own_page(request, login)
         return login
 
+    def _token(self, request: web.Request) -> str:
+        """Under a path prefix, a browser also sends the cookie of a cluster at the host's root.
+        ``request.cookies`` would keep only that one."""
+        pairs = (it.strip().partition("=") for it in request.headers.get("Cookie", "").split(";"))
+        known = (token for name, _, token in pairs if name == COOKIE and token in self._by_token)
+        return next(known, request.cookies.get(COOKIE, ""))
+
     def _known(self, request: web.Request) -> Login | None:
-        token = request.cookies.get(COOKIE, "")
+        token = self._token(request)
         login = self._by_token.get(token)
         if login is not None and (
             login.deadline_ms <= self._clock.monotonic_ms()

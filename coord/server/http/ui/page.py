@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from base64 import b64encode
 from hashlib import sha256
 from http import HTTPStatus
 from pathlib import Path
@@ -19,16 +21,7 @@ TYPES: Final = {
 }
 """A file of any other kind is not served."""
 
-HEADERS: Final = {
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
-        "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-        "require-trusted-types-for 'script'; trusted-types 'none'"
-    ),
-    "Cache-Control": "no-cache",
-}
-"""Nothing inline, nothing from elsewhere, no text that becomes markup. Copies may be kept, but the
-node is asked whether they still hold: after an upgrade all files are of one version."""
+_INLINE_SCRIPT: Final = re.compile(r"<script[^>]*>([^<]+)</script>")
 
 
 class File(NamedTuple):
@@ -53,25 +46,44 @@ def _file(path: Path) -> File:
     return File(body, TYPES[path.suffix], sha256(body).hexdigest()[:32])
 
 
+def _headers(index: File) -> dict[str, str]:
+    """The policy allows the UI's own files and, by their hashes, the scripts inside ``index``. No
+    text can become markup. A browser may keep copies but must revalidate them, so that all files
+    are of one version after an upgrade."""
+    hashes = " ".join(
+        f"'sha256-{b64encode(sha256(script.encode()).digest()).decode()}'"
+        for script in _INLINE_SCRIPT.findall(index.body.decode())
+    )
+    return {
+        "Content-Security-Policy": (
+            f"default-src 'none'; script-src 'self' {hashes}; style-src 'self'; img-src 'self'; "
+            "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+            "require-trusted-types-for 'script'; trusted-types 'none'"
+        ),
+        "Cache-Control": "no-cache",
+    }
+
+
 def add_routes(app: web.Application) -> None:
     """Serve the page at / and its files below /page/."""
     files = load()
+    headers = _headers(files[INDEX])
 
     async def index(request: web.Request) -> web.StreamResponse:
-        return _send(request, files[INDEX])
+        return _send(request, files[INDEX], headers)
 
     async def file(request: web.Request) -> web.StreamResponse:
         found = files.get(request.match_info["name"])
         if found is None:
             raise web.HTTPNotFound
-        return _send(request, found)
+        return _send(request, found, headers)
 
     app.router.add_get("/", index)
     app.router.add_get("/page/{name:.+}", file)
 
 
-def _send(request: web.Request, file: File) -> web.Response:
-    answer = web.Response(headers=HEADERS)
+def _send(request: web.Request, file: File, headers: dict[str, str]) -> web.Response:
+    answer = web.Response(headers=headers)
     answer.etag = file.tag
     if any(tag.value in {file.tag, "*"} for tag in request.if_none_match or ()):
         answer.set_status(HTTPStatus.NOT_MODIFIED)

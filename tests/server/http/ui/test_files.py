@@ -65,7 +65,7 @@ async def test_nothing_else_is_served(house: House, name: str) -> None:
 def test_every_file_that_is_named_exists() -> None:
     """In the page itself, and where modules import each other."""
     index = FILES[page.INDEX].body.decode()
-    named = re.findall(r'(?:href|src)="(/page/.+?)"', index)
+    named = re.findall(r'(?:href|src)="\.(/page/.+?)"', index)
     for name, file in FILES.items():
         if name.endswith(".js"):
             named += IMPORT.findall(file.body.decode())
@@ -84,16 +84,18 @@ def test_no_file_is_left_over() -> None:
 def test_every_module_is_fetched_beforehand() -> None:
     """Else the browser would learn of them level by level, one round trip each."""
     preloaded = re.findall(
-        r'rel="modulepreload" href="/page/(.+?)"', FILES[page.INDEX].body.decode()
+        r'rel="modulepreload" href="\./page/(.+?)"', FILES[page.INDEX].body.decode()
     )
     modules = {name for name in FILES if name.endswith(".js")}
     assert set(preloaded) == modules - {"js/main.js"}
 
 
-def test_nothing_is_inline_and_nothing_comes_from_elsewhere() -> None:
+def test_only_the_path_prefix_is_handled_inline_and_nothing_comes_from_elsewhere() -> None:
     """The policy would refuse it; better never to try. The SVG namespace is a name, no address."""
     index = FILES[page.INDEX].body.decode()
-    assert not re.search(r"<style|\sstyle=|\son\w+=|<script(?![^>]*\ssrc=)", index)
+    assert not re.search(r"<style|\sstyle=|\son\w+=", index)
+    inline = re.findall(r"<script(?![^>]*\ssrc=)[^>]*>", index)
+    assert inline == ["<script>", '<script type="importmap">']
     for name, file in FILES.items():
         text = file.body.decode().replace("http://www.w3.org/2000/svg", "")
         assert not re.search(r"https?://[\w.]|innerHTML|outerHTML|insertAdjacentHTML", text), name

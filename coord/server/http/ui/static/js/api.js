@@ -18,12 +18,15 @@ export class Problem extends Error {
   }
 }
 
+/** The URL of one of the server's routes. It is relative, because a proxy may add a path prefix. */
+export const urlOf = (route) => `.${route}`;
+
 /** What a page asks for. `signal` cancels; a cancelled call rejects with an AbortError. */
 export async function ask(method, path, { query = {}, body, headers = {}, signal, patienceMs = PATIENCE_MS } = {}) {
   const asked = new URLSearchParams(
     Object.entries(query).filter(([, value]) => value !== undefined && value !== null),
   );
-  const url = asked.size ? `${path}?${asked}` : path;
+  const url = urlOf(asked.size ? `${path}?${asked}` : path);
   const patience = AbortSignal.timeout(patienceMs);
   const options = {
     method,
@@ -55,6 +58,8 @@ function understood(answer, text) {
   try {
     value = text ? parseResponse(text) : null;
   } catch {
+    if ([502, 503, 504].includes(answer.status))
+      throw new Problem(`The proxy got no response from this server (status ${answer.status}).`, answer.status);
     throw new Problem(`The response is not JSON (status ${answer.status}).`, answer.status || 500);
   }
   if (answer.ok) return value;

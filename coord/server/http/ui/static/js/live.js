@@ -4,6 +4,7 @@
 // hidden. A message's id says up to which revision all has been
 // told; a stream that is opened again goes on from there.
 
+import { urlOf } from "/page/js/api.js";
 import { parseResponse } from "/page/js/format.js";
 
 const SILENCE_MS = 12_000;
@@ -42,7 +43,7 @@ function nameStats(directories) {
  * "changes", "reset".
  */
 export class Live extends EventTarget {
-  constructor(url = "/page/feed") {
+  constructor(url = urlOf("/page/feed")) {
     super();
     this.state = "opening";
     this.token = null;
@@ -147,7 +148,7 @@ export class Live extends EventTarget {
   /** Whether the node answers at all: it serves so many pages and no more. */
   async probe() {
     const was = this.isAnswering;
-    this.isAnswering = await fetch("/livez", { cache: "no-store" }).then(
+    this.isAnswering = await fetch(urlOf("/livez"), { cache: "no-store" }).then(
       (answer) => answer.ok,
       () => false,
     );

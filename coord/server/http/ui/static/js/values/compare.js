@@ -1,50 +1,56 @@
-// Shows the difference between two values.
+// Compares two values.
+//
+// Invariant: a comparison has changed lines unless the stored bytes are equal. A readable form is
+// used only if the values differ in it, and the last form, hex, shows every byte.
 
 import { h } from "/page/js/dom.js";
-import { look } from "/page/js/values/detect.js";
+import { isEqual, look } from "/page/js/values/detect.js";
 import { difference } from "/page/js/values/diff.js";
+import { differenceList } from "/page/js/values/diff_list.js";
+import { contentOf } from "/page/js/values/gzip.js";
 import { hexText } from "/page/js/values/hex.js";
 
-/** { form, lines, element } for two arrays of bytes; null stands for a znode that does not exist. */
-export function compare(from, to) {
-  const [left, right] = comparable(from ?? to, to ?? from);
-  const lines = difference(from && left.text, to && right.text);
-  return { form: left.form, lines, element: h("ol", {}, lines.map(lineElement)) };
+const IGNORED = {
+  json: "Spacing and string escapes are not compared.",
+  msgpack: "The widths and types in which fields are encoded are not compared.",
+};
+
+/** As `compare`, but for stored values, which may be gzip. */
+export async function compareValues(from, to) {
+  const sides = await Promise.all([from, to].map((bytes) => bytes && contentOf(bytes)));
+  const present = sides.filter(Boolean);
+  const refusal = present.find((side) => side.refusal)?.refusal;
+  if (refusal) return compare(from, to, `A gzip value is compared as stored, because ${refusal}.`);
+  if (!present.some((side) => side.isUnpacked)) return compare(from, to);
+  const [left, right] = sides;
+  if (left && right && isEqual(left.bytes, right.bytes) && !isEqual(from, to))
+    return compare(from, to, "The content is the same. Only its gzip compression or header differs.");
+  const note = present.every((side) => side.isUnpacked)
+    ? "Unpacked from gzip."
+    : `Only the value ${left.isUnpacked ? "before" : "after"} the change is gzip. It is shown unpacked.`;
+  return compare(left && left.bytes, right && right.bytes, note);
 }
 
-/** Both values in the same form: the clearest that fits both. */
+/** { form, lines, element } for two arrays of bytes; null stands for a znode that does not exist. */
+export function compare(from, to, note = null) {
+  const { form, texts, remark } = comparable(from ?? to, to ?? from);
+  const lines = difference(from && texts[0], to && texts[1]);
+  const notes = [note, remark].filter(Boolean).join(" ");
+  return { form, lines, element: h("div", {}, notes && h("p.value-note", {}, notes), differenceList(lines)) };
+}
+
+/** Both values in the clearest form that fits both and tells them apart. */
 function comparable(left, right) {
   const looked = [look(left), look(right)];
+  const isSame = isEqual(left, right);
+  let remark = null;
   for (const form of ["json", "text", "msgpack"]) {
-    const fits = looked.every(
-      (each, at) =>
-        each[form] !== null && (form !== "text" || each.likely !== "hex" || ![left, right][at].length),
-    );
-    if (fits && (form === "text" || looked.some(({ likely }) => likely === form)))
-      return looked.map((each) => ({ form, text: each[form] }));
+    const texts = looked.map((each) => each[form]);
+    const likely = looked.map((each) => each.likely);
+    if (texts.includes(null) || (form === "text" ? likely.includes("hex") : !likely.includes(form))) continue;
+    if (isSame) return { form, texts };
+    if (texts[0] !== texts[1]) return { form, texts, remark: remark ?? IGNORED[form] };
+    if (form === "json") remark = "The JSON differs only in its formatting.";
   }
-  return [left, right].map((bytes) => ({ form: "hex", text: hexText(bytes) }));
-}
-
-function lineElement({ kind, text, left, right, count: skipped }) {
-  if (kind === "skipped")
-    return h(
-      "li.skipped",
-      {},
-      h("span.line-number"),
-      h("span.line-number"),
-      h("span.sign"),
-      `${skipped} unchanged lines`,
-    );
-  const sign = { added: "+", removed: "−", same: " " }[kind];
-  const word = { added: "added: ", removed: "removed: ", same: "" }[kind];
-  return h(
-    `li.${kind}`,
-    {},
-    h("span.line-number", {}, left ?? ""),
-    h("span.line-number", {}, right ?? ""),
-    h("span.sign", { "aria-hidden": "true" }, sign),
-    word ? h("span.visually-hidden", {}, word) : null,
-    h("span", {}, text || "\u00a0"),
-  );
+  return { form: "hex", texts: [hexText(left), hexText(right)], remark };
 }
