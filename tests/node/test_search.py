@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import gzip
+from urllib.parse import quote
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.steps import to_end
 from coord.node.admin import search
+from coord.node.admin.unpacking import Unpacking
 from coord.node.gateway.auth.identity import digest_of
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put
@@ -174,3 +180,36 @@ def test_bad_arguments(arguments):
     """They are refused before the path is looked up."""
     reply = Single().client().call(request(**{"text": "x", "path": "/a", **arguments}))
     assert reply.code == BadArgumentsError.code
+
+
+def test_a_percent_encoded_path_matches_in_both_forms():
+    """The escapes lie at every alignment, in names that are decoded in several pieces."""
+    peer = Single().client()
+    url = quote("dubbo://10.0.0.7:20880/订单?side=provider", safe="")
+    paths = sorted(f"/{'x' * length}100%{'-' + url}" for length in range(440, 520))
+    write(peer, *map(create, paths))
+    for text in ("7:20880/订单?SIDE", "7%3a20880", "100%-dubbo:"):
+        assert list(dict(matches(peer, text))) == paths
+    assert not matches(peer, "7:20880", **{"in": "values"})
+
+
+@given(st.lists(st.binary().map(lambda it: it * 9), min_size=1, max_size=3), st.integers(1, 99))
+def test_unpacking_is_complete_only_with_the_whole_content(members, chunk_bytes):
+    """Chunks and members can end anywhere."""
+    value = b"".join(map(gzip.compress, members))
+    for stored in (value, value[:-1], value + b"junk"):
+        content = Unpacking(stored, chunk_bytes)
+        assert b"".join(content) == b"".join(members)
+        assert content.is_complete == (stored == value)
+
+
+def test_gzip_values_are_searched_unpacked_and_in_steps():
+    """Those that could not be searched to their end are counted."""
+    single = Single()
+    peer, packed = single.client(), gzip.compress(b"." * 99_000 + b"host=db7")
+    huge = gzip.compress(bytes(20 * 2**20) + b"db7")
+    write(peer, create("/whole", packed), create("/torn", packed[:40]), create("/huge", huge))
+    assert matches(peer, "DB7") == [("/whole", ("…" + "." * 25 + "host=", "db7", ""))]
+    assert sum(page["cut_short"] for page in pages(peer, "db7")) == 2
+    steps = search.search_page(lambda: single.node.reader, "/huge", {"text": "db7"}, ())
+    assert len(list(steps)) > 100

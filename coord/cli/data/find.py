@@ -49,6 +49,7 @@ def find_command(target: Target, text: str, path: str, scope: str, level: ReadLe
 
     TEXT is plain text, not a pattern, and case is ignored. If a value matches, an excerpt around
     its first match follows the path. The exit code is 0 if anything matched, and 1 if nothing did.
+    Percent-encoded paths are also searched decoded, and gzip values unpacked.
 
     The subtree is read in several requests, so it is not a consistent snapshot. Values and
     children of znodes that you cannot read are skipped, with a note on stderr.
@@ -67,7 +68,7 @@ def find_command(target: Target, text: str, path: str, scope: str, level: ReadLe
         if level is ReadLevel.LINEARIZABLE:
             await client.sync(path)
         where = {"path": client.server_path(path), "chroot": client.server_path(ROOT)}
-        matches = looked_at = 0
+        matches = looked_at = cut_short = 0
         is_partial = False
         async for page in search_pages(ask, {"text": text, "in": scope, **where}):
             for full, _, excerpt in page["found"]:
@@ -75,10 +76,13 @@ def find_command(target: Target, text: str, path: str, scope: str, level: ReadLe
                 _show(client.client_path(full), excerpt, as_json=target.as_json)
             matches += len(page["found"])
             looked_at += page["looked_at"]
+            cut_short += page.get("cut_short", 0)  # A 0.4.0 server does not unpack values.
             is_partial |= page["is_partial"]
             progress.progress("znodes searched", looked_at)
         if is_partial:
             progress.note(f"the search left out what you cannot read in {path}")
+        if cut_short:
+            progress.note(f"gzip values too large or too damaged to search in full: {cut_short}")
         return matches
 
     with output.until_pipe_closes():

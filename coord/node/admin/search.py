@@ -2,14 +2,17 @@
 
 The server keeps nothing between pages, so a client cancels a search by not asking for the next one.
 The search covers only the paths that the client could list and the values that it may read.
+A percent-encoded path and a gzip value match both as they are stored and as they read when decoded.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, bisect_right
 from codecs import getincrementaldecoder
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote_to_bytes
 
 from coord.model import authorization
 from coord.model.errors import BadArgumentsError, NoNodeError
@@ -18,6 +21,7 @@ from coord.model.paths import ROOT
 from coord.model.steps import Steps
 from coord.node.admin.arguments import integer_in
 from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, is_inside, roots_of
+from coord.node.admin.unpacking import GZIP_MAGIC, Unpacking
 from coord.protocol.native.search import FOUND_MAX, SCOPES, TEXT_MAX
 from coord.store.tables.znode_record import packed_acl_of
 
@@ -37,6 +41,9 @@ PAGE_BYTES: Final = 256 * KIB
 CONTEXT_CHARS: Final = 30
 """The characters of an excerpt on each side of the match."""
 
+_PATH_PIECE: Final = re.compile(r".{1,512}[^%]{0,2}", re.DOTALL)
+"""A path can be too long to decode in one step. A piece never ends inside an escape."""
+
 _Decoder: Final = getincrementaldecoder("utf-8")
 
 
@@ -53,6 +60,7 @@ def search_page(
         "found": page.found,
         "looked_at": page.looked_at,
         "is_partial": page.is_partial or roots != [path],
+        "cut_short": page.cut_short,
         "next": following,
     }
 
@@ -80,6 +88,8 @@ class _Page:
         """The path, the packed Stat if it may be read, and the excerpt if the value matches."""
         self.looked_at = 0
         self.is_partial = False
+        self.cut_short = 0
+        """The gzip values without a match that could not be unpacked to their end."""
         self._reader = reader
         self._who = who
         self._word = text.casefold()
@@ -93,7 +103,11 @@ class _Page:
         packed = packed_acl_of(record)
         self.looked_at += 1
         self._work += 1 + len(path) // KIB
-        is_match = self._in_paths and self._word in (path[self._chroot_chars :] or ROOT).casefold()
+        visible = path[self._chroot_chars :] or ROOT
+        is_match = self._in_paths and self._word in visible.casefold()
+        if self._in_paths and not is_match and "%" in visible:
+            self._work += _VALUE_WORK
+            is_match = bool((yield from self._search(_percent_decoded(visible))))
         stat = excerpt = None
         if packed:
             yield from self._reader().acl_loader.load(packed)
@@ -103,10 +117,12 @@ class _Page:
         elif self._in_values and (read := tree.get(path)):
             value, stat = read
             self._work += _VALUE_WORK + len(value) // KIB
+            if value.startswith(GZIP_MAGIC):
+                excerpt = yield from self._search_gzip(value)
             # Most values are short and do not match. Testing them directly is faster than
             # ``_search``.
-            if len(value) > KIB or self._word in value.decode(errors="replace").casefold():
-                excerpt = yield from self._search(value)
+            elif len(value) > KIB or self._word in value.decode(errors="replace").casefold():
+                excerpt = yield from self._search(_chunks(value))
         elif is_match:
             stat = tree.stat(path)
         if is_match or excerpt:
@@ -118,25 +134,43 @@ class _Page:
             or self._path_bytes >= PAGE_BYTES
         )
 
-    def _search(self, value: bytes) -> Steps[list[str] | None]:
+    def _search_gzip(self, value: bytes) -> Steps[list[str] | None]:
+        content = Unpacking(value, STEP_BYTES)
+        excerpt = (yield from self._search(content)) or (yield from self._search(_chunks(value)))
+        self._work += content.size // KIB
+        if not excerpt and not content.is_complete:
+            self.cut_short += 1
+        return excerpt
+
+    def _search(self, chunks: Iterable[bytes]) -> Steps[list[str] | None]:
         """Return the excerpt around the first match, or None. Invalid UTF-8 is decoded as
         U+FFFD."""
-        decoder, text = _Decoder("replace"), ""
-        for start in range(0, len(value), STEP_BYTES):
-            end = start + STEP_BYTES
-            self._unpaused_bytes += min(end, len(value)) - start
+        decoder, text, at = _Decoder("replace"), "", -1
+        for chunk in chunks:
+            self._unpaused_bytes += max(len(chunk), KIB)  # Decoding an empty chunk takes time too.
             if self._unpaused_bytes >= STEP_BYTES:
                 self._unpaused_bytes = 0
                 yield
-            # Keep the end of the previous chunk, which can hold the start of a match and the
-            # excerpt's text before it.
-            text = text[-len(self._word) - CONTEXT_CHARS :]
-            text += decoder.decode(value[start:end], final=end >= len(value))
+            if at < 0:
+                # Keep the end of the previous chunk, which can hold the start of a match and the
+                # excerpt's text before it.
+                text = text[-len(self._word) - CONTEXT_CHARS :]
+            text += decoder.decode(chunk)
             at = text.casefold().find(self._word)
-            if at >= 0:
-                text += decoder.decode(value[end : end + 4 * (CONTEXT_CHARS + 1)])
-                return _excerpt(text, at, at + len(self._word))
-        return None
+            if at >= 0 and len(text) > at + len(self._word) + CONTEXT_CHARS:
+                break
+        else:
+            text += decoder.decode(b"", final=True)
+            at = text.casefold().find(self._word)
+        return _excerpt(text, at, at + len(self._word)) if at >= 0 else None
+
+
+def _chunks(value: bytes) -> Iterable[bytes]:
+    return (value[start : start + STEP_BYTES] for start in range(0, len(value), STEP_BYTES))
+
+
+def _percent_decoded(path: str) -> Iterable[bytes]:
+    return (unquote_to_bytes(piece[0]) for piece in _PATH_PIECE.finditer(path))
 
 
 def _excerpt(text: str, start: int, end: int) -> list[str]:

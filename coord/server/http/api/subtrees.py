@@ -57,6 +57,7 @@ async def search(call: Call) -> web.StreamResponse:
         "more": page["next"] is not None,
         "next": page["next"],
         "looked_at": page["looked_at"],
+        "cut_short": page["cut_short"],
         "partial": page["is_partial"],
     })  # fmt: skip
 
@@ -106,7 +107,7 @@ ENDPOINTS: Final = (
         "/v1/search",
         search,
         "Search paths or values for a substring, ignoring case",
-        obj({"found": array(_MATCH), "looked_at": COUNT, **_PAGE}),
+        obj({"found": array(_MATCH), "looked_at": COUNT, "cut_short": COUNT, **_PAGE}),
         query={
             "q": {"type": "string", "minLength": 1, "maxLength": TEXT_MAX},
             "in": one_of(*SCOPES),

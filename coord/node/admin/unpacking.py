@@ -1,0 +1,44 @@
+"""Unpacks a gzip value in small chunks, so that the caller can pause between them."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator
+from typing import Final
+
+from coord.model.limits import MIB
+
+GZIP_MAGIC: Final = b"\x1f\x8b\x08"
+UNPACKED_BYTES_MAX: Final = 8 * MIB
+"""A value of 1 MiB can unpack to 1 GiB. The web UI has the same limit."""
+_GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
+
+
+class Unpacking:
+    """Iterates over the content of a gzip value, up to its end, its first damage or the limit.
+
+    Each chunk takes at most ``chunk_bytes`` of input and of output, and can be empty.
+    ``gzip.GzipFile`` would read any number of empty members or blocks in one call.
+    """
+
+    def __init__(self, value: bytes, chunk_bytes: int) -> None:
+        self.size = 0
+        self.is_complete = False
+        self._value = memoryview(value)
+        self._chunk_bytes = chunk_bytes
+
+    def __iter__(self) -> Iterator[bytes]:
+        member, rest = zlib.decompressobj(_GZIP_FORMAT), self._value
+        while rest and self.size <= UNPACKED_BYTES_MAX:
+            if member.eof:
+                member = zlib.decompressobj(_GZIP_FORMAT)
+            packed = rest[: self._chunk_bytes]
+            try:
+                chunk = member.decompress(packed, self._chunk_bytes)
+            except zlib.error:
+                return
+            unused = member.unused_data if member.eof else member.unconsumed_tail
+            rest = rest[len(packed) - len(unused) :]
+            self.size += len(chunk)
+            yield chunk
+        self.is_complete = member.eof and not rest
