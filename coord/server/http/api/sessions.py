@@ -147,7 +147,7 @@ async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
         "attaches": [_attach(*each) for each in row.info.details.attaches],
         "leaders": _leaders_since(call, row.info.details.opened_wall_ms),
         **await _owned(call, paths, row.ephemerals),
-        "watches": None if conn is None else await _watched(call, conn),
+        **await _watched(call, conn),
     }
 
 
@@ -156,8 +156,11 @@ async def _owned(call: Call, paths: list[str], count: int) -> dict[str, Any]:
     return {"ephemerals": shown, "ephemeral_count": count}
 
 
-async def _watched(call: Call, conn: Connection) -> list[str]:
-    return await rights.listed(call, call.node.registry.paths_of(conn)[:LISTED_MAX])
+async def _watched(call: Call, conn: Connection | None) -> dict[str, Any]:
+    if conn is None:
+        return {"watches": None}
+    paths = call.node.registry.paths_of(conn)
+    return {"watches": await rights.listed(call, paths[:LISTED_MAX]), "watch_count": len(paths)}
 
 
 def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[dict[str, Any]]:
@@ -321,6 +324,7 @@ ENDPOINTS: Final = (
             {
                 "here": FLAG,
                 "watches": or_null(array(PATH)),
+                "watch_count": COUNT,
                 "ended_revision": REVISION,
                 "ended_ms": MILLISECONDS,
                 "reason": _REASON,

@@ -99,3 +99,13 @@ def test_only_the_path_prefix_is_handled_inline_and_nothing_comes_from_elsewhere
     for name, file in FILES.items():
         text = file.body.decode().replace("http://www.w3.org/2000/svg", "")
         assert not re.search(r"https?://[\w.]|innerHTML|outerHTML|insertAdjacentHTML", text), name
+
+
+def test_views_read_only_through_a_visit() -> None:
+    """A visit drops late replies. A module that made its own requests would bypass it."""
+    direct = re.compile(r"import .*\b(ask|get)\b.*/api\.js|\bfetch\(")
+    found = {name for name, file in FILES.items() if direct.search(file.body.decode())}
+    page_wide = {"api", "app", "clients", "live", "login", "visit"}
+    # These draw only into elements that are discarded with them, or through PollingView's visit.
+    contained = {"node/delete", "node/deleted", "node/restore", "views/cluster"}
+    assert found <= {f"js/{name}.js" for name in page_wide | contained}

@@ -54,6 +54,7 @@ class App extends EventTarget {
       return await ask(method, path, { query, body, headers, patienceMs });
     } catch (problem) {
       if (problem.code === "auth-failed") await this.refreshLogin();
+      problem.needsLogin = problem.status === 401;
       throw problem;
     }
   }

@@ -1,54 +1,92 @@
-// Dialogs: one at a time, focus kept inside by the browser, Escape closes, focus returns.
+// Modal dialogs. The browser keeps the focus inside, and it returns to the opener afterwards.
 
+import { app, toast } from "/page/js/app.js";
 import { h, replace } from "/page/js/dom.js";
+import { Draft, textFields } from "/page/js/drafts.js";
 import { icon } from "/page/js/icons.js";
+import { Visit } from "/page/js/visit.js";
+
+let opened = 0;
 
 /**
- * Open a dialog. `submit()` does the work and closes on success; what it throws is shown and the
- * dialog stays. Returns { dialog, close, busy }.
+ * Open a dialog. `submit(visit)` does the work and closes on success; what it throws is shown and the
+ * dialog stays. The user is asked before changes to `entered()`, by default the text fields, are
+ * discarded. Returns { dialog, close, button, visit, draft }; `close` does not ask.
  */
-export function openDialog({ title, body, action, tone = "primary", isWide = false, submit }) {
+export function openDialog({ title, body, action, tone = "primary", isWide = false, submit, entered }) {
   const opener = document.activeElement;
+  const titleId = `dialog-title-${++opened}`;
+  const visit = new Visit();
   const problem = h("div.problem", { role: "alert", hidden: true });
   const button = h(`button.${tone}`, { type: "submit" }, action);
-  const close = () => dialog.close();
+  const close = () => {
+    visit.end();
+    draft.release();
+    dialog.close();
+  };
+  const dismiss = () => draft.confirmDiscard() && close();
   const form = h(
     "form",
     { method: "dialog", novalidate: false },
     h(
       "header.dialog-head",
       {},
-      h("h1.grow", { id: "dialog-title" }, title),
-      h("button.quiet.square", { type: "button", "aria-label": "Close", onclick: close }, icon("cross")),
+      h("h1.grow", { id: titleId }, title),
+      h("button.quiet.square", { type: "button", "aria-label": "Close", onclick: dismiss }, icon("cross")),
     ),
     h("div.dialog-body", {}, body),
     problem,
-    h("footer.dialog-foot", {}, h("button", { type: "button", onclick: close }, "Cancel"), button),
+    h("footer.dialog-foot", {}, h("button", { type: "button", onclick: dismiss }, "Cancel"), button),
   );
-  const dialog = h(isWide ? "dialog.wide" : "dialog", { "aria-labelledby": "dialog-title" }, form);
+  const dialog = h(isWide ? "dialog.wide" : "dialog", { "aria-labelledby": titleId }, form);
+  const draft = new Draft(entered ?? (() => textFields(form).map(({ value }) => value)));
+  const setBusy = (isBusy) => {
+    button.disabled = isBusy;
+    // What is typed after the request has left would not be saved.
+    for (const input of textFields(form)) input.readOnly = isBusy;
+  };
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
-    button.disabled = true;
+    setBusy(true);
     problem.hidden = true;
     try {
-      await submit();
+      await submit(visit);
       close();
     } catch (error) {
-      replace(problem, icon("warning"), h("p", {}, error.message), ...(error.remedy ?? []));
+      if (visit.isOver) toast(`${title} failed: ${error.message}`);
+      replace(problem, icon("warning"), h("p", {}, error.message), error.remedy, error.needsLogin && signInButton());
       problem.hidden = false;
     }
-    button.disabled = false;
+    setBusy(false);
     if (dialog.open && !dialog.contains(document.activeElement)) button.focus();
   });
-  dialog.addEventListener("close", () => {
+  dialog.addEventListener("cancel", (event) => {
+    event.preventDefault();
+    if (event.cancelable) dismiss();
+  });
+  dialog.addEventListener("close", (event) => {
+    // Browsers do not let a page refuse a second Escape in a row, so the dialog has to reopen.
+    if (!visit.isOver && !draft.confirmDiscard()) {
+      event.stopImmediatePropagation();
+      dialog.showModal();
+      return;
+    }
+    close();
     dialog.remove();
     // A live update may have redrawn the button that opened the dialog.
     const twin = () => [...document.querySelectorAll("button")].find((one) => one.isEqualNode(opener));
     (opener?.isConnected ? opener : twin())?.focus();
+    app.dispatchEvent(new Event("dialog-closed"));
   });
   document.body.append(dialog);
   dialog.showModal();
-  return { dialog, close, button };
+  return { dialog, close, button, visit, draft };
+}
+
+/** A modal dialog blocks the top bar, and closing it in order to sign in would lose its input. */
+function signInButton() {
+  const onclick = () => app.dispatchEvent(new Event("login-wanted"));
+  return h("button.small", { type: "button", onclick }, "Sign in again");
 }
 
 export function field(label, input, hint) {

@@ -1,6 +1,7 @@
 // Numbers, times and names as people read them.
 
 import { h, setText } from "/page/js/dom.js";
+import { decoded } from "/page/js/paths.js";
 
 const NUMBER = new Intl.NumberFormat("en");
 const TENTHS = new Intl.NumberFormat("en", { maximumFractionDigits: 1, minimumFractionDigits: 1 });
@@ -112,9 +113,12 @@ export function renewTimes(root) {
     setText(element.lastChild, ago(Number(element.dataset.ms)));
 }
 
-// Without shape, or turning what follows: control, format, bidirectional marks, separators, tags.
-const SHAPELESS = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}\p{Co}]/u;
-const SHAPELESS_PARTS = /([\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}\p{Co}])/u;
+// Characters that have no shape, pass for a plain space, or change the direction of what follows.
+const SHAPELESS = /(?! )[\p{Cc}\p{Cf}\p{Z}\p{Cs}\p{Co}\p{Default_Ignorable_Code_Point}\u2800]/u;
+const IN_NAMES = new RegExp(`(${SHAPELESS.source})`, "gu");
+const IN_TEXTS = new RegExp(String.raw`(?!\t|\r?\n)(${SHAPELESS.source})`, "gu");
+/** More elements than this in one text would make the page slow. */
+const LABELS_MAX = 2000;
 
 function spelled(character) {
   return `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
@@ -122,23 +126,29 @@ function spelled(character) {
 
 /** A name as nodes: what has no shape is spelled out, the rest stays as it is. */
 export function shownName(name) {
-  if (!SHAPELESS.test(name)) return [name];
-  return name
-    .split(SHAPELESS_PARTS)
-    .filter(Boolean)
-    .map((part) => (SHAPELESS.test(part) ? h("span.control-character", {}, spelled(part)) : part));
+  return name.split(IN_NAMES).map((part, at) => (at % 2 ? h("span.control-character", {}, spelled(part)) : part));
 }
+
+const bracketed = (character) => `⟨${spelled(character)}⟩`;
 
 /** The same as one text, for labels and titles. */
 export function namedText(name) {
-  return SHAPELESS.test(name)
-    ? name
-        .split(SHAPELESS_PARTS)
-        .map((part) => (part && SHAPELESS.test(part) ? `⟨${spelled(part)}⟩` : part))
-        .join("")
-    : name;
+  return name.replace(IN_NAMES, bracketed);
+}
+
+/** A value's text as nodes. Invisible characters get a label but stay in place, so that they are copied. */
+export function shownText(text) {
+  const parts = text.split(IN_TEXTS, 2 * LABELS_MAX);
+  if (parts.length === 2 * LABELS_MAX) return [text.replace(IN_TEXTS, bracketed)];
+  return parts.map((part, at) => (at % 2 ? h("span.control-character", { "data-code": spelled(part) }, part) : part));
+}
+
+/** A line with the decoded form of a percent-encoded name or path; null for any other. */
+export function decodedElement(name, show = shownName) {
+  const plain = decoded(name);
+  return plain && h("span.decoded.mono", {}, show(plain));
 }
 
 export function pathElement(path, tag = "span.name.mono.wrap") {
-  return h(tag, { title: namedText(path) }, shownName(path));
+  return h(tag, { title: namedText(path) }, shownName(path), decodedElement(path));
 }

@@ -10,13 +10,16 @@ import { ClusterView } from "/page/js/views/cluster.js";
 import { ServicesView } from "/page/js/views/services.js";
 import { SessionsView } from "/page/js/views/sessions.js";
 import { TreeView } from "/page/js/views/tree.js";
+import { Visit } from "/page/js/visit.js";
 
 const MAKERS = { tree: TreeView, services: ServicesView, sessions: SessionsView, cluster: ClusterView };
 
 const main = document.getElementById("main");
 const shell = new Shell(document.getElementById("topbar"), document.getElementById("notices"));
 const views = new Map();
+const page = new Visit();
 let shown = null;
+let visit = null;
 
 function viewOf(name) {
   if (!views.has(name)) views.set(name, new MAKERS[name]());
@@ -25,7 +28,7 @@ function viewOf(name) {
 
 /** Replaces the views while the cluster requires a login. */
 function showSignIn() {
-  shown?.leave();
+  page.cancel("view");
   shown = null;
   const button = h("button.primary", { type: "button", onclick: () => signIn() }, "Sign in");
   replace(main, h("div.empty.grow", {}, h("p", {}, h("b", {}, "Sign in required"), "This cluster denies anonymous access."), button));
@@ -40,13 +43,13 @@ function route() {
   const name = target.view in MAKERS ? target.view : "tree";
   const view = viewOf(name);
   if (view !== shown) {
-    shown?.leave();
+    visit = page.begin("view");
     replace(main, view.element);
     shown = view;
     shell.setView(name);
     if (name !== "tree") app.setAsOf(null);
   }
-  view.show(target).catch((error) => toast(error.message));
+  view.show(target, visit).catch((error) => toast(error.message));
 }
 
 document.querySelector(".skip").addEventListener("click", (event) => {
@@ -70,6 +73,11 @@ window.addEventListener("hashchange", route);
 // What the page has loaded depends on the user's roles, so it starts afresh when they may differ.
 await app.refreshLogin().catch(() => {});
 const wasRequired = app.login.required;
-app.addEventListener("login", () => app.login.required !== wasRequired && location.reload());
+// An open dialog may hold input, which the user can still save after signing in again.
+for (const kind of ["login", "dialog-closed"])
+  app.addEventListener(kind, () => {
+    if (app.login.required !== wasRequired && !document.querySelector("dialog")) location.reload();
+  });
+app.addEventListener("login-wanted", () => signIn());
 if (!wasRequired) app.live.schedule(0);
 route();

@@ -50,6 +50,18 @@ export function find(names, name) {
   return low < names.length && names[low] === name ? low : -1 - low;
 }
 
+/** A name or path with its percent-encoded UTF-8 decoded, or null if it has none. */
+export function decoded(name) {
+  const plain = name.replace(/(%[0-9a-f]{2})+/gi, (escapes) => {
+    try {
+      return decodeURIComponent(escapes);
+    } catch {
+      return escapes;
+    }
+  });
+  return plain === name ? null : plain;
+}
+
 /** A path as it stands in an address: every name escaped, slashes kept. */
 export function escaped(path) {
   return path.split("/").map(encodeURIComponent).join("/");

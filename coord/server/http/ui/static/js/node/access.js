@@ -1,9 +1,9 @@
 // Who may do what with a node.
 
-import { get } from "/page/js/api.js";
 import { app, readQuery } from "/page/js/app.js";
 import { problemBox, table } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
+import { shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { askEditAcl, PERMISSIONS } from "/page/js/node/edit_acl.js";
 import { escaped } from "/page/js/paths.js";
@@ -17,14 +17,14 @@ const WHO = {
   super: () => "the superuser",
 };
 
-export function accessTab(path, onSaved) {
+export function accessTab(path, visit, onSaved) {
   const body = h("div", {}, h("p.muted", {}, "Loading…"));
   // The button is there before the ACL, so that it keeps the focus when the tab is redrawn.
   const edit =
     app.isSignedIn && app.asOf === null
-      ? h("button", { type: "button", onclick: () => askEditAcl(path, onSaved) }, icon("edit"), "Edit ACL")
+      ? h("button", { type: "button", onclick: () => askEditAcl(path, visit.begin("edit"), onSaved) }, icon("edit"), "Edit ACL")
       : null;
-  get(`/v1/acl${escaped(path)}`, app.asOf === null ? readQuery() : {}).then(
+  visit.begin("acl").get(`/v1/acl${escaped(path)}`, app.asOf === null ? readQuery() : {}).then(
     (found) => replace(body, listed(found)),
     (problem) => replace(body, problemBox(problem)),
   );
@@ -34,8 +34,8 @@ export function accessTab(path, onSaved) {
 function listed({ acl, stat, permissions: own }) {
   const rows = acl.map(({ permissions, scheme, id }) => ({
     cells: [
-      h("bdi.wrap", {}, WHO[scheme]?.(id) ?? id),
-      h("span.mono.muted.wrap", {}, `${scheme}:${id}`),
+      h("bdi.wrap", {}, shownName(WHO[scheme]?.(id) ?? id)),
+      h("span.mono.muted.wrap", {}, shownName(`${scheme}:${id}`)),
       marks(permissions),
       describe(permissions),
     ],

@@ -1,17 +1,16 @@
 // A node's metadata in human terms, and who watches it.
 
-import { get } from "/page/js/api.js";
 import { badge, detailList, problemBox, sessionLink, table } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
-import { bytes, count, counted, when } from "/page/js/format.js";
+import { bytes, count, counted, namedText, shownName, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { app } from "/page/js/app.js";
 
-export function detailsTab({ path, stat, as_of: asOf }) {
-  return [h("section", {}, statDetails(stat)), asOf === undefined && app.asOf === null ? watchers(path) : null];
+export function detailsTab({ path, stat, as_of: asOf }, visit) {
+  return [h("section", {}, statDetails(stat, visit)), asOf === undefined && app.asOf === null ? watchers(path, visit) : null];
 }
 
-export function statDetails(stat) {
+export function statDetails(stat, visit) {
   return detailList([
     ["Created", when(stat.created_ms), revision(stat.created_revision)],
     ["Value changed", when(stat.modified_ms), revision(stat.modified_revision)],
@@ -30,7 +29,7 @@ export function statDetails(stat) {
       `version ${count(stat.acl_version)}`,
       muted(stat.acl_version ? ` changed ${times(stat.acl_version)}` : " never changed"),
     ],
-    ["Lifetime", lifetime(stat)],
+    ["Lifetime", lifetime(stat, visit)],
   ]);
 }
 
@@ -38,29 +37,29 @@ const muted = (text) => h("span.muted", {}, text);
 const revision = (number) => muted(` · revision ${number}`);
 const times = (number) => (number === 1 ? "once" : `${count(number)} times`);
 
-function lifetime({ owner_session: owner }) {
-  if (!owner) return "persistent";
+function lifetime({ owner_session: owner }, visit) {
+  if (!owner) return ["not tied to a session", muted(" (persistent, container or TTL)")];
   return [
     badge("ephemeral", "accent"),
     " owned by ",
     sessionLink(owner, "session "),
-    h("span", {}, ownerOf(owner)),
+    h("span", {}, ownerOf(owner, visit)),
   ];
 }
 
 /** Who the owner is, as soon as it is known. */
-function ownerOf(session) {
+function ownerOf(session, visit) {
   const element = h("span.muted");
-  get(`/v1/sessions/${session}`).then(
-    (found) => replace(element, ` (${found.client || "unnamed"} at ${found.address || "?"})`),
+  visit.get(`/v1/sessions/${session}`).then(
+    (found) => replace(element, ` (${namedText(found.client || "unnamed")} at ${found.address || "?"})`),
     () => {},
   );
   return element;
 }
 
-function watchers(path) {
+function watchers(path, visit) {
   const body = h("div", {}, h("p.muted", {}, "Loading…"));
-  get(`/v1/watchers${escaped(path)}`).then(
+  visit.get(`/v1/watchers${escaped(path)}`).then(
     (found) => replace(body, listed(found)),
     (problem) => replace(body, problemBox(problem)),
   );
@@ -77,18 +76,19 @@ function watchers(path) {
   );
 }
 
-function listed({ watchers: found, node }) {
+function listed({ watchers: found, total, node }) {
   if (!found.length) return h("p.muted", {}, `No client of server ${node} watches this znode.`);
-  return table(
+  const list = table(
     "Watchers",
     [["Session"], ["Client"], ["Address"], ["Watches"]],
     found.map((one) => ({
       cells: [
         one.session ? sessionLink(one.session) : "—",
-        one.client || "unnamed",
+        shownName(one.client || "unnamed"),
         one.address,
         one.recursive ? "subtree" : "this znode",
       ],
     })),
   );
+  return [list, total > found.length && h("p.muted", {}, `Showing ${count(found.length)} of ${count(total)} watchers.`)];
 }

@@ -1,7 +1,6 @@
 // Creating nodes and changing values. A change names the version it was made from: what somebody
 // else has written meanwhile is never overwritten unseen.
 
-import { get } from "/page/js/api.js";
 import { app, go, toast } from "/page/js/app.js";
 import { field, openDialog } from "/page/js/dialogs.js";
 import { h } from "/page/js/dom.js";
@@ -9,7 +8,8 @@ import { bytes as size, namedText } from "/page/js/format.js";
 import { escaped, join } from "/page/js/paths.js";
 import { segments } from "/page/js/controls.js";
 import { isConflict, writeSeen } from "/page/js/node/seen.js";
-import { base64Of, bytesOf, look, textOf } from "/page/js/values/detect.js";
+import { base64Of, bytesOf, isEqual, look, textOf } from "/page/js/values/detect.js";
+import { contentOf, packed } from "/page/js/values/gzip.js";
 import { LineEndings } from "/page/js/values/line_endings.js";
 import { hexOf } from "/page/js/values/msgpack.js";
 
@@ -137,26 +137,42 @@ class ValueField {
     return Uint8Array.from(digits.match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
   }
 
-  get body() {
-    const bytes = this.read();
-    if (bytes.length > VALUE_MAX)
-      throw new Error(`The value is ${size(bytes.length)}; the limit is ${size(VALUE_MAX)}.`);
-    return { value: base64Of(bytes), encoding: "base64" };
+  /** Stays the same when the user only switches between text and hex. */
+  entered() {
+    try {
+      return base64Of(this.read());
+    } catch {
+      return { incomplete: this.area.value };
+    }
   }
 }
 
-export function askEdit(node) {
-  const bytes = bytesOf(node);
+function bodyOf(bytes) {
+  if (bytes.length > VALUE_MAX)
+    throw new Error(`The value is ${size(bytes.length)}; the limit is ${size(VALUE_MAX)}.`);
+  return { value: base64Of(bytes), encoding: "base64" };
+}
+
+export async function askEdit(node, visit) {
+  const stored = bytesOf(node);
+  const { bytes, isUnpacked, refusal } = await visit.wait(contentOf(stored));
   if (bytes.length > EDITABLE_MAX) {
-    toast(`Use coord set --file to edit values larger than ${size(EDITABLE_MAX)}.`);
+    toast(`Use coord set --file to edit values larger than ${size(EDITABLE_MAX)}${isUnpacked ? " when unpacked" : ""}.`);
     return;
   }
+  const toStore = (edited) => {
+    if (isEqual(edited, bytes)) return stored; // Packing it again would give other bytes.
+    return isUnpacked ? packed(edited) : edited;
+  };
   const value = new ValueField(bytes);
   let seen = node;
   const { button } = openDialog({
     title: `Edit ${namedText(node.path)}`,
     isWide: true,
+    entered: () => value.entered(),
     body: [
+      isUnpacked && h("p.muted", {}, "This is the content of a gzip value. Saving compresses it again."),
+      refusal && h("p.doubt", {}, `These are the compressed bytes of a gzip value, because ${refusal}.`),
       value.element,
       h(
         "p.muted.small",
@@ -165,13 +181,13 @@ export function askEdit(node) {
       ),
     ],
     action: "Save",
-    submit: async () => {
+    submit: async (dialogVisit) => {
       try {
-        const { stat } = await writeSeen(seen, { op: "set", ...value.body });
+        const { stat } = await writeSeen(seen, { op: "set", ...bodyOf(await toStore(value.read())) });
         toast(`Saved as version ${stat.version}.`);
       } catch (error) {
-        if (isConflict(error))
-          await explainConflict(error, seen, (newer) => {
+        if (isConflict(error) && !dialogVisit.isOver)
+          await explainConflict(error, seen, dialogVisit, (newer) => {
             seen = newer;
           });
         throw error;
@@ -184,8 +200,8 @@ export function askEdit(node) {
 }
 
 /** Says what the node is now, and offers to write on top of that. */
-async function explainConflict(error, seen, accept) {
-  const now = await get(`/v1/nodes${escaped(seen.path)}`, { level: "stale" });
+async function explainConflict(error, seen, visit, accept) {
+  const now = await visit.get(`/v1/nodes${escaped(seen.path)}`, { level: "stale" });
   const how = now.stat.created_revision === seen.stat.created_revision ? "changed it" : "recreated it";
   error.message = `Another client has ${how}: it is at version ${now.stat.version} now. Nothing was written.`;
   const button = h(
@@ -229,16 +245,16 @@ export function askCreate(parent) {
       h("label.choice", {}, isOwn, `Only ${app.login.user} may read or change it`),
     ],
     action: "Create",
-    submit: async () => {
+    submit: async (dialogVisit) => {
       if (!name.value || name.value.includes("/"))
         throw new Error("The name must not be empty or contain a slash.");
-      const body = { ...value.body, mode: mode.value };
+      const body = { ...bodyOf(value.read()), mode: mode.value };
       if (mode.value === "persistent-ttl") body.ttl_ms = Math.round(Number(ttl.value) * 1000);
       if (isOwn.checked)
         body.acl = [{ permissions: ["read", "write", "create", "delete", "admin"], scheme: "auth", id: "" }];
       const answer = await app.write("POST", `/v1/nodes${escaped(join(parent, name.value))}`, { body });
       toast(`Created ${namedText(answer.path)}.`);
-      go("tree", answer.path);
+      if (!dialogVisit.isOver) go("tree", answer.path);
     },
   });
 }

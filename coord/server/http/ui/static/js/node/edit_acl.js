@@ -1,6 +1,5 @@
 // The dialog that edits an ACL. The server's dry run decides whether the user would be locked out.
 
-import { get } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
@@ -33,11 +32,13 @@ const HASHED = /^[^:]+:([\w+/]{27}|[\w+/]{43})=$/;
 class EntryFields {
   constructor(stored, remove) {
     this.stored = stored;
+    /** By scheme, the id and password that were entered before another scheme was chosen. */
+    this.setAside = new Map();
     // An imported ACL can have a scheme that coord does not know.
     const keys = new Set([...Object.keys(SCHEMES), stored.scheme]);
     this.scheme = h(
       "select",
-      { "aria-label": "Scheme", onchange: () => this.fit("") },
+      { "aria-label": "Scheme", onchange: () => this.changeScheme() },
       [...keys].map((key) => h("option", { value: key, selected: key === stored.scheme }, SCHEMES[key]?.label ?? key)),
     );
     this.id = h("input", { autocomplete: "off", autocapitalize: "off", spellcheck: "false" });
@@ -65,11 +66,17 @@ class EntryFields {
     return SCHEMES[this.scheme.value] ?? { asks: "Identity" };
   }
 
+  changeScheme() {
+    this.setAside.set(this.shownScheme, [this.id.value, this.password.value]);
+    this.fit(...(this.setAside.get(this.scheme.value) ?? [""]));
+  }
+
   /** Shows the fields that the chosen scheme needs. */
-  fit(id) {
+  fit(id, password = "") {
+    this.shownScheme = this.scheme.value;
     const { asks = "", example } = this.kind;
     Object.assign(this.id, { value: id, hidden: !asks, ariaLabel: asks, placeholder: example ?? asks });
-    Object.assign(this.password, { value: "", hidden: this.scheme.value !== "digest" });
+    Object.assign(this.password, { value: password, hidden: this.scheme.value !== "digest" });
   }
 
   /** The entry as the API takes it. Throws if it is incomplete. */
@@ -104,8 +111,8 @@ class AclEditor {
     this.accepted = null;
   }
 
-  async load() {
-    const { acl, stat, permissions } = await get(this.url);
+  async load(visit) {
+    const { acl, stat, permissions } = await visit.get(this.url);
     if (!permissions.includes("admin")) throw new Error("You need the admin permission to change this ACL.");
     if (acl.length > ENTRIES_MAX) throw new Error(`Use coord acl set for more than ${ENTRIES_MAX} entries.`);
     this.stat = stat;
@@ -157,8 +164,10 @@ class AclEditor {
 
   conflict(what) {
     return withRemedy(`Another client has ${what}. Nothing was written.`, "Load the current ACL", ({ target }) =>
-      this.load().then(
+      this.opened.draft.confirmDiscard() &&
+      this.load(this.opened.visit).then(
         () => {
+          this.opened.draft.reset();
           target.closest(".problem").hidden = true;
           this.entries[0].scheme.focus();
         },
@@ -178,16 +187,16 @@ function lockoutWarning(lost) {
   return `You will no longer be able to ${losesRead ? "read this znode or change its" : "change this"} ACL, so you cannot undo this.`;
 }
 
-export async function askEditAcl(path, onSaved) {
+export async function askEditAcl(path, visit, onSaved) {
   const editor = new AclEditor(path);
   try {
-    await editor.load();
+    await editor.load(visit);
   } catch (problem) {
     toast(problem.message);
     return;
   }
-  if (document.querySelector("dialog")) return; // The button was pressed twice.
-  openDialog({
+  if (document.querySelector("dialog")) return; // The user has opened another in the meantime.
+  editor.opened = openDialog({
     title: `Edit the ACL of ${namedText(path)}`,
     isWide: true,
     body: [
@@ -196,6 +205,7 @@ export async function askEditAcl(path, onSaved) {
       h("p.muted.small", {}, "Children do not inherit the ACL. Create and delete apply to this znode's children."),
     ],
     action: "Save",
+    entered: () => [...editor.list.querySelectorAll("input, select")].map(({ value, checked }) => [value, checked]),
     submit: async () => {
       await editor.save();
       onSaved();

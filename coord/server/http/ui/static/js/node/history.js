@@ -1,14 +1,14 @@
 // What a node was, who changed it and when, and the difference between any two of its values.
 
-import { get } from "/page/js/api.js";
 import { nodeAddress } from "/page/js/app.js";
 import { badge, empty, namedSession, problemBox, table } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
 import { bytes as size, count, moment, shownName, when } from "/page/js/format.js";
 import { address, escaped } from "/page/js/paths.js";
 import { restoreButton } from "/page/js/node/restore.js";
-import { compare } from "/page/js/values/compare.js";
+import { compareValues } from "/page/js/values/compare.js";
 import { bytesOf, look } from "/page/js/values/detect.js";
+import { isGzip } from "/page/js/values/gzip.js";
 
 const PAGE = 50;
 const PREVIEW = 90;
@@ -25,14 +25,13 @@ export class HistoryTab {
   constructor() {
     this.path = null;
     this.key = null;
-    this.serial = 0;
     this.changes = [];
   }
 
-  draw(body, path, node, query) {
+  draw(body, path, node, query, visit) {
     const key = `${path} ${node?.stat.modified_revision ?? 0} ${node?.stat.acl_version ?? 0}`;
     if (path !== this.path || !this.query) this.query = query;
-    if (path !== this.path) replace(body, h("p.empty", {}, "Loading…"));
+    this.visit = visit;
     if (key === this.key && body.contains(this.element)) return;
     this.path = path;
     this.key = key;
@@ -41,19 +40,14 @@ export class HistoryTab {
 
   async load(body, before) {
     const path = this.path;
-    const serial = ++this.serial;
+    const visit = this.visit.begin("changes");
     let page;
     try {
-      page = await this.read(path, before);
+      page = await this.read(path, before, visit);
     } catch (problem) {
-      if (serial === this.serial)
-        replace(
-          body,
-          problemBox(problem, () => this.load(body, before)),
-        );
+      replace(body, problemBox(problem, () => this.load(body, before)));
       return;
     }
-    if (serial !== this.serial) return;
     this.changes = before === undefined ? page.changes : [...this.changes, ...page.changes];
     this.next = page.more ? page.next : null;
     this.floor = page.floor;
@@ -62,11 +56,11 @@ export class HistoryTab {
   }
 
   /** A page of changes, with their values unless these are large. */
-  async read(path, before) {
-    const page = await get(`/v1/history${escaped(path)}`, { limit: PAGE, before });
+  async read(path, before, visit) {
+    const page = await visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before });
     const bytes = page.changes.reduce((sum, { stat }) => sum + (stat?.bytes ?? 0), 0);
     if (bytes > VALUES_BYTES_MAX) return page;
-    return get(`/v1/history${escaped(path)}`, { limit: PAGE, before, values: true });
+    return visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before, values: true });
   }
 
   /** The two newest values, unless two others were chosen. */
@@ -170,35 +164,30 @@ export class HistoryTab {
   }
 
   async drawDifference() {
+    const visit = this.visit.begin("difference");
     if (!this.picked) {
       replace(this.difference, h("p.empty", {}, "Two versions are needed for a comparison."));
       return;
     }
-    const { path, picked, difference: container } = this;
-    let sides;
+    replace(this.difference, h("p.empty", { "aria-busy": "true" }, "Comparing…"));
     try {
-      sides = await Promise.all([picked.from, picked.to].map((revision) => this.withValue(revision)));
+      const revisions = [this.picked.from, this.picked.to];
+      const [from, to] = await Promise.all(revisions.map((revision) => this.withValue(revision, visit)));
+      this.fillDifference(from, to, await visit.wait(compareValues(bytesOf(from), bytesOf(to))));
     } catch (problem) {
-      replace(
-        container,
-        problemBox(problem, () => this.drawDifference()),
-      );
-      return;
+      replace(this.difference, problemBox(problem, () => this.drawDifference()));
     }
-    if (path === this.path && picked === this.picked && container === this.difference)
-      this.fillDifference(...sides);
   }
 
   /** A change with its value: a large one is read when it is compared. */
-  async withValue(revision) {
+  async withValue(revision, visit) {
     const change = this.changes.find((one) => one.revision === revision);
     if (change.value !== undefined && change.value !== null) return change;
-    const node = await get(`/v1/nodes${escaped(this.path)}`, { revision, encoding: "base64" });
+    const node = await visit.get(`/v1/nodes${escaped(this.path)}`, { revision, encoding: "base64" });
     return { ...change, value: node.value, encoding: node.encoding };
   }
 
-  fillDifference(from, to) {
-    const { form, lines, element } = compare(bytesOf(from), bytesOf(to));
+  fillDifference(from, to, { form, lines, element }) {
     const added = lines.filter(({ kind }) => kind === "added").length;
     const removed = lines.filter(({ kind }) => kind === "removed").length;
     replace(
@@ -226,7 +215,7 @@ export function who({ who: users, session, address: from }) {
   return h(
     "span",
     {},
-    users?.length ? [h("b", {}, users.join(", ")), " "] : null,
+    users?.length ? [h("b", {}, shownName(users.join(", "))), " "] : null,
     session
       ? namedSession(session)
       : h("span.muted", {}, "the cluster"),
@@ -241,11 +230,11 @@ function preview(change) {
   if (!bytes.length) return h("span.faint", {}, "empty");
   const { text, likely } = look(bytes);
   if (text === null || likely === "hex" || likely === "msgpack")
-    return h("span.faint", {}, `${size(bytes.length)}, binary`);
+    return h("span.faint", {}, `${size(bytes.length)}, ${isGzip(bytes) ? "gzip" : "binary"}`);
   return h(
     "span.mono",
     {},
-    shownName(text.slice(0, PREVIEW).replace(/\s+/g, " ")),
+    shownName(text.slice(0, PREVIEW).replace(/[ \t\r\n]+/g, " ")),
     text.length > PREVIEW ? "…" : "",
   );
 }

@@ -1,10 +1,10 @@
 // The right side of the tree's view: one node, under tabs.
 
-import { get, Problem } from "/page/js/api.js";
+import { Problem } from "/page/js/api.js";
 import { app, nodeAddress, readQuery, toast } from "/page/js/app.js";
 import { badge, empty, namedSession, problemBox, tabs } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
-import { bytes as size, counted, namedText, shownName, when } from "/page/js/format.js";
+import { bytes as size, counted, decodedElement, namedText, shownName, when } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { address, escaped, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 import { accessTab } from "/page/js/node/access.js";
@@ -36,7 +36,8 @@ export class NodePane {
     this.node = null;
     this.tab = "value";
     this.query = {};
-    this.cancel = null;
+    /** The visits of the znode and of its tab. */
+    this.visit = this.tabVisit = null;
     this.timer = 0;
     this.rest = 0;
     this.loadedAt = 0;
@@ -59,17 +60,23 @@ export class NodePane {
   }
 
   setTab(tab) {
-    this.tab = TABS.some(([key]) => key === tab) ? tab : "value";
+    const chosen = TABS.some(([key]) => key === tab) ? tab : "value";
+    if (chosen !== this.tab || !this.tabVisit || this.tabVisit.isOver) {
+      this.tabVisit = this.visit.begin("tab");
+      replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
+    }
+    this.tab = chosen;
     this.bar.choose(this.tab);
     this.body.setAttribute("aria-labelledby", `tab-${this.tab}`);
   }
 
-  async show(path, query) {
+  async show(path, query, viewVisit) {
     const isOther = path !== this.path || app.asOf !== this.shownAsOf;
+    if (isOther || this.visit.isOver) this.visit = viewVisit.begin("znode");
     this.path = path;
     this.query = query;
     this.shownAsOf = app.asOf;
-    this.setTab(query.tab ?? this.tab);
+    keepFocus(this.body, () => this.setTab(query.tab ?? this.tab));
     document.title = `${namedText(nameOf(path))} · coord`;
     if (isOther) {
       this.node = null;
@@ -86,20 +93,12 @@ export class NodePane {
     const began = performance.now();
     clearTimeout(this.timer);
     this.timer = 0;
-    this.cancel?.abort();
-    const cancel = new AbortController();
-    this.cancel = cancel;
+    const visit = this.visit.begin("load");
     try {
-      this.node = await get(
-        `/v1/nodes${escaped(this.path)}`,
-        readQuery({ encoding: "base64" }),
-        cancel.signal,
-      );
+      this.node = await visit.get(`/v1/nodes${escaped(this.path)}`, readQuery({ encoding: "base64" }));
       this.problem = null;
     } catch (problem) {
-      if (cancel.signal.aborted) return;
-      const isAncestor = problem.status === 403 && (await this.isListable(cancel.signal));
-      if (cancel.signal.aborted) return;
+      const isAncestor = problem.status === 403 && (await this.isListable(visit));
       this.node = null;
       this.problem = Object.assign(problem, { isAncestor });
     }
@@ -110,8 +109,8 @@ export class NodePane {
   }
 
   /** A user can list, but not read, the ancestors of the paths that its roles grant. */
-  isListable(signal) {
-    return get(`/v1/children${escaped(this.path)}`, readQuery({ limit: 1, stats: false }), signal).then(
+  isListable(visit) {
+    return visit.get(`/v1/children${escaped(this.path)}`, readQuery({ limit: 1, stats: false })).then(
       () => true,
       () => false,
     );
@@ -127,7 +126,7 @@ export class NodePane {
   onStat(stat) {
     if (app.asOf !== null || !this.path) return;
     if (stat === null) {
-      this.cancel?.abort();
+      this.visit.cancel("load");
       this.node = null;
       this.problem = new Problem("", 404);
       this.drawHead();
@@ -142,7 +141,7 @@ export class NodePane {
     } else {
       this.node.stat = stat;
       this.drawHead();
-      if (this.tab === "details" || this.tab === "deleted") this.drawBody();
+      if (["value", "details", "deleted"].includes(this.tab)) this.drawBody();
     }
   }
 
@@ -153,6 +152,7 @@ export class NodePane {
       replace(
         this.head,
         h("div.node-title", {}, this.crumbs(), this.actions()),
+        decodedElement(nameOf(this.path)),
         this.node ? this.summary(this.node.stat) : null,
       ),
     );
@@ -217,7 +217,7 @@ export class NodePane {
       "div.node-actions",
       {},
       h("button", { type: "button", onclick: () => askCreate(this.path) }, icon("plus"), "Create"),
-      h("button", { type: "button", onclick: () => askEdit(this.node) }, icon("edit"), "Edit"),
+      h("button", { type: "button", onclick: () => askEdit(this.node, this.visit.begin("edit")) }, icon("edit"), "Edit"),
       this.path === ROOT
         ? null
         : h("button", { type: "button", onclick: () => this.remove() }, icon("trash"), "Delete"),
@@ -228,8 +228,9 @@ export class NodePane {
     if (!this.node || this.path === ROOT || app.asOf !== null) return;
     if (!app.isSignedIn) signIn();
     else {
+      const { visit } = this;
       askDelete(this.node, () => {
-        location.hash = address("tree", parentOf(this.path));
+        if (!visit.isOver) location.hash = address("tree", parentOf(this.path));
       });
     }
   }
@@ -256,16 +257,16 @@ export class NodePane {
 
   fillBody() {
     if (this.subtreeTabs.has(this.tab)) {
-      this.subtreeTabs.get(this.tab).draw(this.body, this.path);
+      this.subtreeTabs.get(this.tab).draw(this.body, this.path, this.tabVisit);
       return;
     }
     // The admin permission is enough to see and repair the ACL of an unreadable znode.
     if (this.tab === "access" && (this.node || (this.problem?.status === 403 && !this.problem.isAncestor))) {
-      replace(this.body, accessTab(this.path, () => this.load()));
+      replace(this.body, accessTab(this.path, this.tabVisit, () => this.load()));
       return;
     }
     if (this.tab === "deleted" && (this.node || this.problem)) {
-      this.deleted.draw(this.body, this.path, this.node);
+      this.deleted.draw(this.body, this.path, this.node, this.tabVisit);
       return;
     }
     if (this.problem && this.tab !== "history") {
@@ -276,9 +277,9 @@ export class NodePane {
       replace(this.body, h("p.empty", { "aria-busy": "true" }, "Loading…"));
       return;
     }
-    if (this.tab === "value") this.value.draw(this.body, this.node);
-    else if (this.tab === "details") replace(this.body, detailsTab(this.node));
-    else this.history.draw(this.body, this.path, this.node, this.query);
+    if (this.tab === "value") this.value.draw(this.body, this.node, this.tabVisit);
+    else if (this.tab === "details") replace(this.body, detailsTab(this.node, this.tabVisit.begin("details")));
+    else this.history.draw(this.body, this.path, this.node, this.query, this.tabVisit);
   }
 
   missing() {

@@ -1,32 +1,51 @@
 // The value of a node, in the form that suits it or the one that was chosen.
 
 import { segments } from "/page/js/controls.js";
-import { h, replace } from "/page/js/dom.js";
+import { h, keepFocus, replace } from "/page/js/dom.js";
 import { bytes as size, count, namedText } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { nameOf } from "/page/js/paths.js";
 import { statDetails } from "/page/js/node/details.js";
 import { bytesOf, FORMS, look } from "/page/js/values/detect.js";
+import { contentOf } from "/page/js/values/gzip.js";
 import { shown } from "/page/js/values/show.js";
 
 const LABELS = { text: "Text", json: "JSON", msgpack: "MessagePack", hex: "Hex" };
+const LAYERS = [
+  ["unpacked", "Unpacked"],
+  ["stored", "Stored"],
+];
 
 export class ValueTab {
   constructor() {
+    this.details = h("aside", { "aria-label": "Details" });
     this.reset();
   }
 
   /** Another node: forget the chosen form. */
   reset() {
     this.form = null;
+    this.layer = "unpacked";
     this.drawn = null;
   }
 
-  draw(body, node) {
+  async draw(body, node, visit) {
     const key = `${node.path} ${node.stat.created_revision} ${node.stat.modified_revision}`;
-    if (this.drawn === key && body.contains(this.holder)) return;
-    this.drawn = key;
-    const bytes = bytesOf(node);
+    if (this.drawn !== key || !body.contains(this.element)) {
+      this.drawn = key;
+      if (!body.contains(this.element)) {
+        this.element = h("div.node-body");
+        replace(body, this.element);
+      }
+      const stored = bytesOf(node);
+      const content = await visit.begin("unpack").wait(contentOf(stored));
+      keepFocus(this.element, () => this.fill(node.path, stored, content));
+    }
+    keepFocus(this.details, () => replace(this.details, statDetails(node.stat, visit.begin("details"))));
+  }
+
+  fill(path, stored, content) {
+    const bytes = this.layer === "stored" ? stored : content.bytes;
     const looked = look(bytes);
     const disabled = FORMS.filter((form) => form !== "hex" && looked[form] === null);
     const isPossible = this.form !== null && !disabled.includes(this.form);
@@ -37,28 +56,32 @@ export class ValueTab {
       replace(this.holder, shown(bytes, looked, chosen));
     };
     const entries = FORMS.map((each) => [each, LABELS[each]]);
+    const chooseLayer = (layer) => {
+      this.layer = layer;
+      keepFocus(this.element, () => this.fill(path, stored, content));
+    };
+    const length = content.isUnpacked
+      ? `gzip: ${size(stored.length)} stored, ${size(content.bytes.length)} unpacked`
+      : lengthOf(stored);
     replace(
-      body,
+      this.element,
       h(
         "div.value-bar",
         {},
+        content.isUnpacked && segments("Show the gzip value", LAYERS, this.layer, chooseLayer),
         bytes.length ? segments("Show the value as", entries, form, choose, disabled) : null,
-        h("span.muted.small.grow", {}, lengthOf(bytes)),
+        h("span.muted.small.grow", {}, length),
         bytes.length
           ? h(
               "button.quiet.small",
-              { type: "button", onclick: () => download(bytes, node.path) },
+              { type: "button", onclick: () => download(bytes, path) },
               icon("down"),
-              "Download",
+              bytes === stored ? "Download" : "Download unpacked",
             )
           : null,
       ),
-      h(
-        "div.value-and-details",
-        {},
-        this.holder,
-        h("aside", { "aria-label": "Details" }, statDetails(node.stat)),
-      ),
+      content.refusal && h("p.value-note", {}, `This gzip value is shown as stored, because ${content.refusal}.`),
+      h("div.value-and-details", {}, this.holder, this.details),
     );
   }
 }

@@ -1,5 +1,6 @@
 // Decides which recipes and service instances the filter of "Services and locks" lets through.
 
+import { decoded } from "/page/js/paths.js";
 import { sharedLockKind } from "/page/js/recipes/locks.js";
 
 /** Every word of the text must occur, in any case, in the path, the kind of shared lock, or one holder, waiter or member. */
@@ -23,7 +24,7 @@ export class Filter {
 
   passesMember(path, { name, client, value, encoding, instance }) {
     const details = instance ? [instance.endpoint, ...instance.tags] : [encoding === "utf-8" ? value : ""];
-    const text = [path, name, client, ...details].join("\n").toLowerCase();
+    const text = [path, decoded(path), name, decoded(name ?? ""), client, ...details].join("\n").toLowerCase();
     // A status matches from its start, because "unhealthy" contains "healthy".
     return this.words.every((word) => text.includes(word) || instance?.status.startsWith(word));
   }

@@ -4,7 +4,7 @@ import { app, toast } from "/page/js/app.js";
 import { withClientName } from "/page/js/clients.js";
 import { badge } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
-import { count, counted, namedText, pathElement, sessionName, shownName, when } from "/page/js/format.js";
+import { count, counted, decodedElement, namedText, pathElement, sessionName, shownName, when } from "/page/js/format.js";
 import { escaped } from "/page/js/paths.js";
 import { openRowDialog, treeLink, rowButton, tablePanel, word } from "/page/js/recipes/parts.js";
 
@@ -49,8 +49,8 @@ const drainOf = (service, id, instance) => drainNames(id, instance).find((name) 
 
 function summary({ members: found, count: number }) {
   const healthy = found.filter(isHealthy).length;
-  if (!found.some((one) => one.instance)) return counted(number, "member");
-  const listed = `${count(healthy)} of ${count(found.length)} healthy`;
+  const hasInstances = found.some((one) => one.instance);
+  const listed = hasInstances ? `${count(healthy)} of ${count(found.length)} healthy` : counted(number, "member");
   return number > found.length ? `${listed}, ${count(number - found.length)} not listed` : listed;
 }
 
@@ -81,12 +81,12 @@ function instanceCells(service, one, renew) {
     instance?.backup && "backup",
   ].filter(Boolean);
   const title = `session ${sessionName(one.session)}`;
-  const first = h("td", { title }, h("bdi", {}, shownName(name)), detail ? h("span.muted", {}, " ", detail) : null);
+  const first = h("td", { title }, h("bdi", {}, shownName(name)), decodedElement(name), detail ? h("span.muted", {}, " ", detail) : null);
   if (one.session) withClientName(one.session, (client) => first.setAttribute("title", `${title} (${client})`));
   return [
     first,
     h("td", {}, badge(status, TONES[status]), " ", h("span.muted.small", {}, notes.join(", "))),
-    h("td", {}, instance ? [String(instance.weight), " ", h("span.muted", {}, instance.tags.join(", "))] : null),
+    h("td", {}, instance ? [String(instance.weight), " ", h("span.muted", {}, shownName(instance.tags.join(", ")))] : null),
     h(
       "td",
       {},

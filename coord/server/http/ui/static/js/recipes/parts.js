@@ -8,6 +8,7 @@ import { count, pathElement, shownName } from "/page/js/format.js";
 import { signIn } from "/page/js/login.js";
 import { address } from "/page/js/paths.js";
 import { bytesOf, look } from "/page/js/values/detect.js";
+import { isGzip } from "/page/js/values/gzip.js";
 
 export const SHOWN_MAX = 200;
 const WORD_MAX = 60;
@@ -17,7 +18,7 @@ export function word(one) {
   if (!bytes.length) return null;
   const { text } = look(bytes);
   return text === null
-    ? h("span.faint", {}, "binary")
+    ? h("span.faint", {}, isGzip(bytes) ? "gzip" : "binary")
     : h("bdi", {}, shownName(text.length > WORD_MAX ? `${text.slice(0, WORD_MAX)}…` : text));
 }
 

@@ -1,6 +1,5 @@
 // The panel of work queues, and the dialog that requeues their dead letters.
 
-import { get } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
@@ -50,12 +49,13 @@ class Letters {
       isWide: true,
       submit: () => this.requeue(),
     };
-    this.dialog = openRowDialog(key, options, onClose).dialog;
+    const { dialog, visit } = openRowDialog(key, options, onClose);
+    Object.assign(this, { dialog, visit });
   }
 
   async load(after) {
     try {
-      this.show(await get(this.url, { limit: LETTERS_A_PAGE, after }), after);
+      this.show(await this.visit.begin("page").get(this.url, { limit: LETTERS_A_PAGE, after }), after);
     } catch (problem) {
       this.boxes.clear();
       replace(this.list, problemBox(problem, () => this.load(after)));

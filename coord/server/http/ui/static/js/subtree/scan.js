@@ -1,6 +1,5 @@
 // A tab that reads the selected znode's subtree page by page, shows its progress, and can be stopped.
 
-import { get } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { empty, problemBox } from "/page/js/controls.js";
 import { h, keepFocus, replace, setText } from "/page/js/dom.js";
@@ -18,7 +17,7 @@ export class ScanTab {
     this.user = null;
     /** The next request's query; null before the first page and after the last. */
     this.query = null;
-    /** The AbortController while pages are being read. */
+    /** The visit in which pages are being read. */
     this.running = null;
     this.tools = h("div.scan-tools");
     this.status = h("p.muted.small.grow", { role: "status", tabindex: -1 });
@@ -29,14 +28,18 @@ export class ScanTab {
     this.element = h("div.scan", {}, this.tools, line, this.alert, this.output);
   }
 
-  draw(body, path) {
+  draw(body, path, visit) {
+    this.visit = visit;
     if (app.asOf !== null) {
       const link = h("a", { href: address("tree", path, { tab: this.name }) }, "Go to the current tree");
       replace(body, empty("This tab is not available for a past revision.", link));
       return;
     }
     if (body.firstChild !== this.element) replace(body, this.element);
-    if (path === this.path && app.login.user === this.user) return;
+    if (path === this.path && app.login.user === this.user) {
+      if (this.running?.isOver) this.stop();
+      return;
+    }
     this.path = path;
     this.user = app.login.user;
     this.onSubtree();
@@ -44,7 +47,7 @@ export class ScanTab {
 
   /** Discard the results, and read the pages of `query` unless it is null. */
   start(query) {
-    this.running?.abort();
+    this.running?.end();
     this.running = null;
     this.query = query && { ...query, under: this.path };
     this.problem = null;
@@ -55,28 +58,26 @@ export class ScanTab {
   }
 
   stop() {
-    this.running?.abort();
+    this.running?.end();
     this.running = null;
     this.show();
   }
 
   /** Read pages until the last, until `add` returns true, or until the user leaves the tab. */
   async run() {
-    const running = new AbortController();
+    const running = this.visit.begin("scan");
     this.running = running;
     this.problem = null;
     let isEnough = false;
     try {
-      while (this.query && !isEnough && this.element.isConnected) {
+      while (this.query && !isEnough) {
         this.show();
-        const page = await get(this.route, this.query, running.signal);
-        if (running.signal.aborted) return;
+        const page = await running.get(this.route, this.query);
         this.query = page.more ? { ...this.query, after: page.next } : null;
         this.isPartial ||= page.partial;
         isEnough = this.add(page);
       }
     } catch (problem) {
-      if (running.signal.aborted) return;
       this.problem = problem;
     }
     this.stop();

@@ -5,7 +5,7 @@ import { segments } from "/page/js/controls.js";
 import { append, h } from "/page/js/dom.js";
 import { counted, shownName } from "/page/js/format.js";
 import { ScanTab } from "/page/js/subtree/scan.js";
-import { marked } from "/page/js/tree/search.js";
+import { markedPath } from "/page/js/tree/search.js";
 
 const SCOPES = [
   ["both", "Both"],
@@ -59,11 +59,13 @@ export class SearchTab extends ScanTab {
   clear() {
     this.list = h("ol.matches", { "aria-label": "Matches" });
     this.scanned = 0;
+    this.cutShort = 0;
     this.pauseAt = BATCH;
   }
 
   add(page) {
     this.scanned += page.looked_at;
+    this.cutShort += page.cut_short;
     append(this.list, page.found.map((found) => this.row(found)));
     if (this.list.children.length < this.pauseAt) return false;
     this.pauseAt = this.list.children.length + BATCH;
@@ -71,7 +73,7 @@ export class SearchTab extends ScanTab {
   }
 
   row({ path, excerpt }) {
-    const shownPath = this.scope === "values" ? shownName(path) : marked(path, this.text);
+    const shownPath = markedPath(path, this.scope === "values" ? "" : this.text);
     const oneLine = (text) => shownName(text.replace(/[\t\r\n][\t\r\n ]*/g, " "));
     return h(
       "li",
@@ -90,7 +92,9 @@ export class SearchTab extends ScanTab {
 
   progress() {
     if (!this.scanned) return this.query ? "" : "Searches this znode and its descendants, ignoring case.";
-    return `${counted(this.list.children.length, "match", "matches")} in ${counted(this.scanned, "znode")}.`;
+    const sum = `${counted(this.list.children.length, "match", "matches")} in ${counted(this.scanned, "znode")}.`;
+    if (!this.cutShort) return sum;
+    return `${sum} ${counted(this.cutShort, "gzip value was", "gzip values were")} too large or too damaged to search in full.`;
   }
 
   results() {

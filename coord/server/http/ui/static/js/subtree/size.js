@@ -3,7 +3,7 @@
 import { nodeAddress } from "/page/js/app.js";
 import { segments, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
-import { bytes, count, counted, shownName } from "/page/js/format.js";
+import { bytes, count, counted, decodedElement, shownName } from "/page/js/format.js";
 import { compareNames, nameOf } from "/page/js/paths.js";
 import { ScanTab } from "/page/js/subtree/scan.js";
 
@@ -84,6 +84,7 @@ export class SizeTab extends ScanTab {
     const cells = [
       [
         h("a.name.mono.wrap", { href }, shownName(nameOf(size.path))),
+        decodedElement(nameOf(size.path)),
         !size.znodes && h("span.faint", {}, " history only"),
       ],
       h("span.bar", { role: "img", "aria-label": `${Math.round(percent)}%` }, filled),

@@ -1,7 +1,6 @@
 // Fills the model: pages of children in the background, as far as somebody looks.
 
 import { readQuery } from "/page/js/app.js";
-import { get } from "/page/js/api.js";
 import { escaped, find, pathsTo, nameOf, ROOT } from "/page/js/paths.js";
 
 const FIRST_PAGE = 200;
@@ -13,7 +12,7 @@ export class Loader {
     this.tree = tree;
     this.onChange = onChange;
     this.onMissing = onMissing;
-    /** Path → { upTo, promise, cancel } of the directories that are being read. */
+    /** Path → { upTo, promise } of the directories that are being read. */
     this.running = new Map();
   }
 
@@ -27,16 +26,16 @@ export class Loader {
       running.upTo = Math.max(running.upTo, upTo);
       return running.promise;
     }
-    const task = { upTo, cancel: new AbortController() };
+    const task = { upTo };
     this.running.set(path, task);
     task.promise = this.read(path, directory, task).finally(() => {
-      if (this.running.get(path) === task) this.running.delete(path);
+      if (this.running.get(path) === task) this.cancel(path);
     });
     return task.promise;
   }
 
   async read(path, directory, task) {
-    const { signal } = task.cancel;
+    const visit = this.visit.begin(path);
     directory.problem = null;
     try {
       while (!directory.isComplete && directory.names.length <= task.upTo) {
@@ -44,13 +43,12 @@ export class Loader {
         const limit = after === undefined ? FIRST_PAGE : PAGE;
         // What is only passed on the way to a far row is read without stats.
         const isFar = task.upTo - directory.names.length > 2 * PAGE;
-        const page = await this.page(path, { after, limit, stats: isFar ? false : null }, signal);
+        const page = await this.page(path, { after, limit, stats: isFar ? false : null }, visit);
         directory.revision = Math.min(directory.revision, page.revision);
         directory.append(page.children, page.stat.children, !page.more);
         this.onChange();
       }
     } catch (error) {
-      if (signal.aborted) return;
       if (error.isMissing) this.onMissing(path);
       else directory.problem = error;
       this.onChange();
@@ -73,19 +71,21 @@ export class Loader {
     }
   }
 
-  async page(path, query, signal) {
-    const page = await get(`/v1/children${escaped(path)}`, readQuery(query), signal);
+  async page(path, query, visit = this.visit) {
+    const page = await visit.get(`/v1/children${escaped(path)}`, readQuery(query));
     if (path === ROOT) this.tree.rootStat = page.stat;
     return page;
   }
 
   cancel(path) {
-    this.running.get(path)?.cancel.abort();
+    this.visit.cancel(path);
     this.running.delete(path);
   }
 
-  cancelAll() {
-    for (const path of [...this.running.keys()]) this.cancel(path);
+  /** Forgets the reads of the previous visit, which has ended. */
+  restart(visit) {
+    this.visit = visit;
+    this.running.clear();
   }
 
   /** Open what is above `path` and read until its row is known, as long as it `isWanted`. */

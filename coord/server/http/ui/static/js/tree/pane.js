@@ -2,7 +2,7 @@
 
 import { app, go } from "/page/js/app.js";
 import { append, h, replace } from "/page/js/dom.js";
-import { count, counted } from "/page/js/format.js";
+import { count, counted, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 import { parentOf, ROOT } from "/page/js/paths.js";
 import { Loader } from "/page/js/tree/loader.js";
@@ -47,9 +47,17 @@ export class TreePane {
     this.view.element.addEventListener("scroll", () => this.follow(), { passive: true });
   }
 
+  /** The rows are on display again. The stream has followed another view in the meantime. */
+  enter(visit) {
+    this.visit = visit;
+    this.loader.restart(visit.begin("rows"));
+    this.search.enter(visit);
+    this.doubtAll();
+  }
+
   /** Show the tree from its root on, now or as of another time. */
   start() {
-    this.loader.cancelAll();
+    this.loader.restart(this.visit.begin("rows"));
     this.tree.clear();
     this.tree.open(ROOT);
     this.loader.load(ROOT, 0);
@@ -198,7 +206,7 @@ export class TreePane {
         "span.ellipsis",
         {},
         `${counted(directory.total, "znode")} in `,
-        h("bdi.mono", {}, directory.path),
+        h("bdi.mono", {}, shownName(directory.path)),
         known,
       ),
     ]);

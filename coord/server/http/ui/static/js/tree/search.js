@@ -1,8 +1,8 @@
 // The search field: words find nodes by their path, a text that begins with "/" is a path to go to.
 
-import { get } from "/page/js/api.js";
-import { debounced, h, replace, setAttributes } from "/page/js/dom.js";
-import { count, namedText, shownName } from "/page/js/format.js";
+import { app } from "/page/js/app.js";
+import { h, replace, setAttributes } from "/page/js/dom.js";
+import { count, decodedElement, namedText, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
 
 const SHOWN_MAX = 100;
@@ -14,7 +14,6 @@ export class Search {
     this.go = go;
     this.options = [];
     this.at = -1;
-    this.cancel = null;
     this.input = h("input", {
       type: "search",
       id: "search",
@@ -36,8 +35,7 @@ export class Search {
       h("kbd", { "aria-hidden": "true" }, "Ctrl K"),
       this.list,
     );
-    const ask = debounced(PAUSE_MS, () => this.ask());
-    this.input.addEventListener("input", ask);
+    this.input.addEventListener("input", () => this.ask());
     this.input.addEventListener("focus", () => this.input.value && this.ask());
     this.input.addEventListener("keydown", (event) => this.onKey(event));
     this.element.addEventListener(
@@ -47,8 +45,13 @@ export class Search {
     this.list.addEventListener("pointerdown", (event) => this.onPress(event));
   }
 
+  enter(visit) {
+    this.visit = visit;
+    this.close();
+  }
+
   async ask() {
-    this.cancel?.abort();
+    const visit = this.visit.begin("search");
     const text = this.input.value.trim();
     if (!text) return this.close();
     if (text.startsWith("/"))
@@ -57,26 +60,33 @@ export class Search {
         text,
         "Press Enter to open",
       );
-    this.cancel = new AbortController();
+    await visit.sleep(PAUSE_MS);
     try {
-      await this.collect(text, this.cancel.signal);
+      await this.collect(text, visit);
     } catch (error) {
-      if (error.name !== "AbortError") this.show([], text, error.message);
+      this.show([], text, error.message);
     }
   }
 
   /** A request looks at a part of the tree: ask on until there is enough to show. */
-  async collect(text, signal) {
+  async collect(text, visit) {
     const found = [];
     let looked = 0;
+    let isPartial = false;
     let after;
     do {
-      const page = await get("/v1/search", { q: text, limit: SHOWN_MAX - found.length, after }, signal);
+      const page = await visit.get("/v1/search", { q: text, limit: SHOWN_MAX - found.length, after });
       found.push(...page.found);
       looked += page.looked_at ?? 0;
       after = page.more ? page.next : undefined;
       const state = after && found.length < SHOWN_MAX ? `searching… ${count(looked)} znodes scanned` : "";
-      this.show(found, text, state || this.summary(found, after));
+      isPartial ||= page.partial;
+      const notes = [
+        state || this.summary(found, after),
+        isPartial && "What you cannot read is left out.",
+        app.asOf !== null && "The search covers the current tree, not this revision.",
+      ];
+      this.show(found, text, notes.map((note) => note && h("p", {}, note)));
     } while (after !== undefined && found.length < SHOWN_MAX);
   }
 
@@ -102,7 +112,7 @@ export class Search {
             "data-at": at,
             title: namedText(path),
           },
-          h("span.name.mono.wrap", {}, marked(path, text)),
+          h("span.name.mono.wrap", {}, markedPath(path, text)),
         ),
       ),
       h("div.note", { role: "presentation" }, note),
@@ -145,7 +155,7 @@ export class Search {
   }
 
   close() {
-    this.cancel?.abort();
+    this.visit.cancel("search");
     this.list.hidden = true;
     this.at = -1;
     this.options = [];
@@ -153,10 +163,14 @@ export class Search {
   }
 }
 
-/** The path, with what was asked for marked. */
-export function marked(path, text) {
+/** The path and its decoded form, with what was asked for marked. */
+export function markedPath(path, text) {
+  return [marked(path, text), decodedElement(path, (plain) => marked(plain, text))];
+}
+
+function marked(path, text) {
   const at = path.toLowerCase().indexOf(text.toLowerCase());
-  if (at < 0) return shownName(path);
+  if (!text || at < 0) return shownName(path);
   const end = at + text.length;
   return [
     shownName(path.slice(0, at)),

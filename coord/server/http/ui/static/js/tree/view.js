@@ -4,7 +4,7 @@
 import { h, replace, setAttributes, setText } from "/page/js/dom.js";
 import { bytes, count, counted, namedText, sessionName, shownName } from "/page/js/format.js";
 import { icon } from "/page/js/icons.js";
-import { parentOf, ROOT } from "/page/js/paths.js";
+import { decoded, parentOf, ROOT } from "/page/js/paths.js";
 
 const ROW = 24;
 const MORE = 8;
@@ -86,6 +86,7 @@ export class TreeView extends EventTarget {
     TreeView.serial = (TreeView.serial ?? 0) + 1;
     const twist = h("span.twist", { "aria-hidden": "true" });
     const label = h("span.label.name.ellipsis");
+    const real = h("span.real-name.name.ellipsis", { hidden: true });
     const badge = h("span.count", { hidden: true });
     const hint = h("span.hint");
     const element = h(
@@ -93,10 +94,11 @@ export class TreeView extends EventTarget {
       { role: "treeitem", id: `row-${TreeView.serial}` },
       twist,
       label,
+      real,
       badge,
       hint,
     );
-    element.parts = { twist, label, badge, hint };
+    element.parts = { twist, label, real, badge, hint };
     return element;
   }
 
@@ -132,25 +134,31 @@ export class TreeView extends EventTarget {
     const isOpen = directory !== undefined;
     const children = directory?.isComplete ? directory.names.length : (stat?.children ?? 0);
     setAttributes(element, { "aria-expanded": children || isOpen ? String(isOpen) : null });
+    const plain = decoded(row.name);
     if (element.name !== row.name) {
       element.name = row.name;
-      replace(parts.label, row.path === ROOT ? "/" : shownName(row.name));
+      replace(parts.label, shownName(plain ?? row.name));
+      replace(parts.real, plain && shownName(row.name));
+      parts.real.hidden = !plain;
     }
     if (Boolean(parts.twist.firstChild) !== Boolean(children || isOpen))
       replace(parts.twist, children || isOpen ? icon("chevron") : null);
     parts.badge.hidden = !children;
     setText(parts.badge, children ? count(children) : "");
-    setText(parts.hint, stat && stat.bytes ? bytes(stat.bytes) : "");
+    // Without the hint, a znode whose ACL hides its children would pass for an empty one.
+    const isHidden = row.directory?.stats.get(row.name) === null;
+    setText(parts.hint, isHidden ? "no access" : stat?.bytes ? bytes(stat.bytes) : "");
     const owner = stat?.owner_session;
     element.classList.toggle("is-ephemeral", Boolean(owner));
     const details = [
-      counted(children, "child", "children"),
+      plain && `decoded ${namedText(plain)}`,
+      isHidden ? "no access" : counted(children, "child", "children"),
       stat ? bytes(stat.bytes) : "",
       owner ? `ephemeral, owned by session ${sessionName(owner)}` : "",
     ];
     setAttributes(element, {
       "aria-label": [namedText(row.name), ...details.filter(Boolean)].join(", "),
-      title: namedText(row.path),
+      title: namedText(row.path) + (plain ? `\n\nDecoded: ${namedText(plain)}` : ""),
     });
     this.flash(element, stat);
   }
@@ -247,7 +255,8 @@ export class TreeView extends EventTarget {
     const start = this.typed.length > 1 ? at : at + 1;
     for (let step = 0; step < total; step++) {
       const index = (start + step) % this.tree.rows;
-      if (this.tree.row(index)?.name?.toLowerCase().startsWith(this.typed)) {
+      const name = this.tree.row(index)?.name ?? "";
+      if ([name, decoded(name)].some((it) => it?.toLowerCase().startsWith(this.typed))) {
         this.move(index);
         return;
       }

@@ -1,5 +1,6 @@
 // What a value looks like: the forms in which it can be shown, the likeliest first.
 
+import { indented } from "/page/js/values/json.js";
 import { decode } from "/page/js/values/msgpack.js";
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -24,6 +25,10 @@ export function base64Of(bytes) {
   return btoa(raw);
 }
 
+export function isEqual(a, b) {
+  return a.length === b.length && a.every((byte, at) => byte === b[at]);
+}
+
 /** The text, or null if `bytes` are none. */
 export function textOf(bytes) {
   try {
@@ -36,7 +41,7 @@ export function textOf(bytes) {
 /** { likely, text, json, msgpack }: texts to show, null where the value has no such form. */
 export function look(bytes) {
   const text = textOf(bytes);
-  const json = text === null || bytes.length > STRUCTURE_BYTES_MAX ? null : asJson(text);
+  const json = text === null || bytes.length > STRUCTURE_BYTES_MAX ? null : indented(text);
   const msgpack = bytes.length > STRUCTURE_BYTES_MAX ? null : asMessagePack(bytes);
   return { text, json, msgpack, likely: likely(bytes, text, json, msgpack) };
 }
@@ -48,16 +53,6 @@ function likely(bytes, text, json, msgpack) {
   if (isText) return "text";
   // One byte is always a number to MessagePack, and seldom meant as one.
   return msgpack !== null && bytes.length > 1 ? "msgpack" : "hex";
-}
-
-function asJson(text) {
-  try {
-    // Numbers that JavaScript would round are shown as they were written.
-    const value = JSON.parse(text);
-    return /\d{16}/.test(text) ? text : JSON.stringify(value, null, 2);
-  } catch {
-    return null;
-  }
 }
 
 function asMessagePack(bytes) {

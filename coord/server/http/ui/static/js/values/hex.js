@@ -58,10 +58,10 @@ function lineOf(part, offset) {
   return { offset: offset.toString(16).padStart(6, "0"), hex, shown };
 }
 
-/** The same as text, for differences; at most `lines` of it. */
-export function hexText(bytes, lines = 2000) {
+/** The same as text, for differences. */
+export function hexText(bytes) {
   const found = [];
-  for (let line = 0; line < Math.min(lines, Math.ceil(bytes.length / PER_LINE)); line++) {
+  for (let line = 0; line < Math.ceil(bytes.length / PER_LINE); line++) {
     const { offset, hex, shown } = lineOf(
       bytes.subarray(line * PER_LINE, (line + 1) * PER_LINE),
       line * PER_LINE,

@@ -1,8 +1,8 @@
 // Reads MessagePack, strictly: exactly one value, within bounds. Values come out as plain ones;
-// what JSON has no form for as { $bytes }, { $map }, { $time }, { $ext }.
+// what JSON has no form for as { $bytes }, { $map }, { $float }, { $time }, { $ext }.
 
 const DEPTH_MAX = 64;
-const UTF8 = new TextDecoder("utf-8", { fatal: true });
+const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** The value, or throws a RangeError or TypeError if `bytes` is not one MessagePack value. */
 export function decode(bytes) {
@@ -83,9 +83,9 @@ class Reader {
       case 0xc9:
         return this.extension(this.unsigned(1 << (head - 0xc7)));
       case 0xca:
-        return this.view.getFloat32(this.take(4));
+        return float(this.view.getFloat32(this.take(4)));
       case 0xcb:
-        return this.view.getFloat64(this.take(8));
+        return float(this.view.getFloat64(this.take(8)));
       case 0xcc:
       case 0xcd:
       case 0xce:
@@ -129,7 +129,9 @@ class Reader {
     if (!isPlain) return { $map: pairs };
     const found = Object.create(null);
     for (const [key, value] of pairs) found[key] = value;
-    return found;
+    // An object drops duplicate keys and reorders numeric ones.
+    const keys = Object.keys(found);
+    return pairs.every(([key], at) => key === keys[at]) ? found : { $map: pairs };
   }
 
   extension(length) {
@@ -139,7 +141,8 @@ class Reader {
     if (type === -1 && length === 4) return { $time: new Date(view.getUint32(0) * 1000).toISOString() };
     if (type === -1 && length === 8) {
       const seconds = (view.getUint32(0) & 3) * 2 ** 32 + view.getUint32(4);
-      return { $time: new Date(seconds * 1000).toISOString() };
+      const nanoseconds = String(view.getUint32(0) >>> 2).padStart(9, "0");
+      return { $time: new Date(seconds * 1000).toISOString().replace("000Z", `${nanoseconds}Z`) };
     }
     return { $ext: type, data: hexOf(bytes) };
   }
@@ -150,4 +153,10 @@ function narrowed(big) {
   return big >= BigInt(Number.MIN_SAFE_INTEGER) && big <= BigInt(Number.MAX_SAFE_INTEGER)
     ? Number(big)
     : String(big);
+}
+
+/** JSON would show NaN and the infinities as null, and −0 as 0. */
+function float(number) {
+  if (Object.is(number, -0)) return { $float: "-0" };
+  return Number.isFinite(number) ? number : { $float: String(number) };
 }

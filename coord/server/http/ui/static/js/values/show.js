@@ -1,7 +1,7 @@
 // A value in one of its forms.
 
 import { h } from "/page/js/dom.js";
-import { bytes as size } from "/page/js/format.js";
+import { count, shownText } from "/page/js/format.js";
 import { hexView } from "/page/js/values/hex.js";
 
 const TEXT_MAX = 200_000;
@@ -15,16 +15,16 @@ export function shown(bytes, looked, form) {
   if (text === null) return h("p.value.nothing", {}, missing(form));
   const shortened = text.length > TEXT_MAX ? text.slice(0, TEXT_MAX) : text;
   const isColoured = form !== "text" && shortened.length <= COLOURED_MAX;
-  const body = isColoured ? coloured(shortened) : shortened;
-  const rest =
-    shortened === text
-      ? null
-      : h(
-          "p.nothing.muted",
-          {},
-          `… the first ${size(TEXT_MAX)} of ${size(text.length)}; download the value to see the rest.`,
-        );
-  return h("pre.value.text", { tabindex: 0, role: "region", "aria-label": `Value as ${form}` }, body, rest);
+  const body = isColoured ? coloured(shortened) : shownText(shortened);
+  const notes = [
+    shortened !== text &&
+      `Showing the first ${count(TEXT_MAX)} of ${count(text.length)} characters. Download the value to see the rest.`,
+    text.includes("\r\n") && `${/(?<!\r)\n/.test(text) ? "Some lines" : "Lines"} end in CRLF.`,
+  ];
+  return [
+    notes.map((note) => note && h("p.value-note", {}, note)),
+    h("pre.value.text", { tabindex: 0, role: "region", "aria-label": `Value as ${form}` }, body),
+  ];
 }
 
 function missing(form) {
@@ -41,8 +41,8 @@ function coloured(text) {
   for (const match of text.matchAll(TOKEN)) {
     if (match.index > at) parts.push(text.slice(at, match.index));
     const [whole, string, colon, number] = match;
-    if (string !== undefined && colon !== undefined) parts.push(h("span.json-key", {}, string), colon);
-    else if (string !== undefined) parts.push(h("span.json-string", {}, string));
+    if (string !== undefined && colon !== undefined) parts.push(h("span.json-key", {}, shownText(string)), colon);
+    else if (string !== undefined) parts.push(h("span.json-string", {}, shownText(string)));
     else parts.push(h(number !== undefined ? "span.json-number" : "span.json-word", {}, whole));
     at = match.index + whole.length;
   }

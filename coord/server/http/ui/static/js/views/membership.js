@@ -5,6 +5,7 @@ import { app } from "/page/js/app.js";
 import { badge } from "/page/js/controls.js";
 import { h, replace } from "/page/js/dom.js";
 import { icon } from "/page/js/icons.js";
+import { Visit } from "/page/js/visit.js";
 
 const ACTIONS = [
   ["remove", "remove"],
@@ -37,6 +38,7 @@ export class Membership {
     );
     this.cluster = null;
     this.known = "";
+    this.visit = new Visit();
   }
 
   /** The cluster as it is now; asks again if the members are others. */
@@ -53,6 +55,7 @@ export class Membership {
   }
 
   fill() {
+    this.visit.cancel("preview");
     const { members, waiting = [] } = this.cluster;
     const next = Math.max(0, ...members.map(({ id }) => id)) + 1;
     const candidates = {
@@ -83,16 +86,12 @@ export class Membership {
     const asked = { action: this.action.value, member: Number(this.member.value), dry_run: true };
     let answer;
     try {
-      answer = await app.write("POST", "/v1/cluster/changes", { body: asked });
+      answer = await this.visit.begin("preview").wait(app.write("POST", "/v1/cluster/changes", { body: asked }));
     } catch (problem) {
-      if (this.isStill(asked)) replace(this.result, h("p.doubt", {}, problem.message));
+      replace(this.result, h("p.doubt", {}, problem.message));
       return;
     }
-    if (this.isStill(asked)) replace(this.result, ...effect(answer));
-  }
-
-  isStill({ action, member }) {
-    return action === this.action.value && member === Number(this.member.value);
+    replace(this.result, ...effect(answer));
   }
 }
 

@@ -8,44 +8,35 @@ export class PollingView {
   constructor(title, everyMs) {
     this.title = title;
     this.everyMs = everyMs;
-    this.timer = 0;
-    this.serial = 0;
     this.answer = null;
     this.element = h("div.page", { "aria-label": title });
   }
 
-  show(target) {
+  show(target, visit) {
     this.target = target;
-    this.isShown = true;
+    this.visit = visit;
     document.title = `${this.title} · coord`;
     if (this.answer === null) replace(this.element, h("p.empty", { "aria-busy": "true" }, "Loading…"));
     return this.refresh();
   }
 
-  leave() {
-    this.isShown = false;
-    clearTimeout(this.timer);
-  }
-
   async refresh() {
-    clearTimeout(this.timer);
-    const serial = ++this.serial;
+    const visit = this.visit.begin("refresh");
     try {
-      const answer = await this.ask(this.target);
-      if (serial !== this.serial || !this.isShown) return;
-      this.answer = answer;
+      this.answer = await visit.wait(this.ask(this.target, visit));
       this.problem = null;
     } catch (problem) {
-      if (serial !== this.serial || !this.isShown) return;
       this.problem = problem;
     }
     // What somebody is reading with the keyboard, selecting or typing into stays as it is.
     if (!this.isBusy()) this.render();
-    this.timer = setTimeout(() => (document.hidden ? this.later() : this.refresh()), this.everyMs);
+    this.refreshLater(visit);
   }
 
-  later() {
-    this.timer = setTimeout(() => this.refresh(), this.everyMs);
+  async refreshLater(visit) {
+    await visit.sleep(this.everyMs);
+    if (document.hidden) await visit.sleep(this.everyMs);
+    this.refresh();
   }
 
   isBusy() {

@@ -1,6 +1,5 @@
 // The view "Services and locks": finds the recipes, keeps them current and filters them.
 
-import { get } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { empty, panel } from "/page/js/controls.js";
 import { debounced, h, keepFocus, replace, setText } from "/page/js/dom.js";
@@ -47,6 +46,7 @@ export class ServicesView {
       this.element,
       h("div.page-head.recipes", {}, h("h1", {}, "Services and locks"), this.summary, h("span.grow"), input, this.again),
       this.body,
+      h("p.muted.small", {}, "Recipes, holders and members that you cannot read are left out."),
     );
     /** Kind → path → entry. */
     this.found = new Map(Object.keys(KINDS).map((kind) => [kind, new Map()]));
@@ -63,25 +63,22 @@ export class ServicesView {
     app.addEventListener("login", () => this.isShown && this.scan());
   }
 
-  async show() {
-    this.isShown = true;
+  get isShown() {
+    return !this.visit.isOver;
+  }
+
+  async show(_target, visit) {
+    if (visit !== this.visit) this.isRenewing = false;
+    this.visit = visit;
     document.title = "Services and locks · coord";
     await this.scan();
   }
 
-  leave() {
-    this.isShown = false;
-    this.cancel?.abort();
-  }
-
   async scan() {
-    this.cancel?.abort();
-    const cancel = new AbortController();
-    this.cancel = cancel;
+    const visit = this.visit.begin("scan");
     this.again.disabled = true;
     this.isComplete = this.isOutdated = false;
-    const ends = await Promise.allSettled(Object.keys(KINDS).map((kind) => this.scanKind(kind, cancel.signal)));
-    if (cancel.signal.aborted) return;
+    const ends = await Promise.allSettled(Object.keys(KINDS).map((kind) => this.scanKind(kind, visit)));
     this.isComplete = ends.every((it) => it.value);
     this.scanProblem = ends.find((it) => it.reason)?.reason;
     this.again.disabled = false;
@@ -92,12 +89,12 @@ export class ServicesView {
   }
 
   /** One request looks at a part of the tree. Returns whether the scan has reached its end. */
-  async scanKind(kind, signal) {
+  async scanKind(kind, visit) {
     const seen = [];
     let after;
     let passed = 0;
     do {
-      const page = await get(`/v1/${kind}`, { limit: PAGE, after }, signal);
+      const page = await visit.get(`/v1/${kind}`, { limit: PAGE, after });
       for (const entry of page[kind.replace("-", "_")]) {
         seen.push(entry.path);
         this.found.get(kind).set(entry.path, entry);
@@ -168,7 +165,7 @@ export class ServicesView {
     );
     this.renewProblem = problems.find(Boolean);
     this.draw();
-    if (this.renewProblem) await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    if (this.renewProblem) await this.visit.sleep(RETRY_MS);
     this.isRenewing = false;
     this.onChanges([]);
   }
@@ -176,7 +173,7 @@ export class ServicesView {
   /** Returns the problem if the entry must be read again, because the feed does not repeat its news. */
   async renewOne(kind, path) {
     try {
-      const entry = await get(`/v1/${kind}${escaped(path)}`);
+      const entry = await this.visit.get(`/v1/${kind}${escaped(path)}`);
       this.found.get(kind).set(path, entry);
     } catch (problem) {
       if (!problem.isMissing && problem.status !== 403) {

@@ -1,6 +1,5 @@
 // Sessions: who is connected, what they own and watch, and why those that ended did.
 
-import { get } from "/page/js/api.js";
 import { badge, empty, detailList, panel, sessionLink, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import {
@@ -9,6 +8,7 @@ import {
   duration,
   pathElement,
   sessionName,
+  shownName,
   when,
   whyLeading,
 } from "/page/js/format.js";
@@ -50,13 +50,13 @@ export class SessionsView extends PollingView {
     );
   }
 
-  async ask({ path }) {
+  async ask({ path }, visit) {
     const chosen = path.slice(1);
     const [open, ended, one] = await Promise.all([
-      get("/v1/sessions", { limit: PAGE, after: this.cursors.open.at(-1) ?? 0 }),
-      get("/v1/sessions/ended", { limit: PAGE, after: this.cursors.ended.at(-1) ?? 0 }),
+      visit.get("/v1/sessions", { limit: PAGE, after: this.cursors.open.at(-1) ?? 0 }),
+      visit.get("/v1/sessions/ended", { limit: PAGE, after: this.cursors.ended.at(-1) ?? 0 }),
       chosen
-        ? get(`/v1/sessions/${encodeURIComponent(chosen)}`).catch((problem) => ({ problem, name: chosen }))
+        ? visit.get(`/v1/sessions/${encodeURIComponent(chosen)}`).catch((problem) => ({ problem, name: chosen }))
         : null,
     ]);
     return { open, ended, one };
@@ -99,6 +99,8 @@ export class SessionsView extends PollingView {
   }
 }
 
+const clientName = ({ client }) => (client ? shownName(client) : h("span.faint", {}, "unnamed"));
+
 const goTo = (session) => () => {
   location.hash = address("sessions", `/${sessionName(session)}`);
 };
@@ -115,7 +117,7 @@ function openPanel({ sessions }, chosen, pager) {
   const rows = sessions.map((one) => ({
     cells: [
       sessionLink(one.session),
-      [one.client || h("span.faint", {}, "unnamed"), " ", one.here ? badge("here", "accent") : null],
+      [clientName(one), " ", one.here ? badge("here", "accent") : null],
       h("span.mono", {}, one.address),
       when(one.opened_ms),
       duration(one.timeout_ms),
@@ -139,7 +141,7 @@ function endedPanel({ sessions }, chosen, pager) {
       sessionLink(one.session),
       badge(...(REASONS[one.reason] ?? [one.reason])),
       when(one.ended_ms),
-      one.client || h("span.faint", {}, "unnamed"),
+      clientName(one),
       h("span.mono", {}, one.address),
     ],
     open: goTo(one.session),
@@ -188,7 +190,7 @@ function detail(one) {
 
 function about(one, isOpen) {
   return detailList([
-    ["Client", one.client || "unnamed"],
+    ["Client", clientName(one)],
     ["Address", h("span.mono", {}, one.address)],
     ["Timeout", duration(one.timeout_ms)],
     isOpen ? ["Attached", one.here ? "to this server" : "to another server"] : null,
@@ -218,12 +220,13 @@ function changesOfLeader({ leaders }) {
 }
 
 function attaches(one) {
+  const isCut = one.attaches[0]?.revision !== one.session;
   return one.attaches
     .filter(({ revision }) => revision !== one.session) // The first is its opening.
-    .map(({ wall_ms: at, address: from, revision }) => ({
+    .map(({ wall_ms: at, address: from, revision }, index) => ({
       at,
       what: "reconnected",
-      more: ` from ${from}, revision ${revision}`,
+      more: ` from ${from}, revision ${revision}${isCut && !index ? "; any earlier reconnections are not kept" : ""}`,
     }));
 }
 
@@ -270,7 +273,7 @@ function step(mark, time, what, more) {
   );
 }
 
-function paths(title, found, none, total = found.length) {
+function paths(title, found, none, total) {
   const shown = found.slice(0, SHOWN_PATHS);
   const body = found.length
     ? h(
@@ -286,5 +289,6 @@ function paths(title, found, none, total = found.length) {
 function watches(one) {
   if (one.watches === null)
     return panel("Watches", empty("The session is not connected here.", "Its own server lists its watches."));
-  return paths("Watches", one.watches, "No watches.");
+  const none = one.watch_count ? `${counted(one.watch_count, "znode")} hidden by ACLs.` : "No watches.";
+  return paths("Watches", one.watches, none, one.watch_count);
 }

@@ -27,8 +27,8 @@ export class TreeView {
       splitter(this.element, "coord.tree-width", 380),
       this.node.element,
     );
-    this.isShown = false;
-    this.timer = 0;
+    this.visit = null;
+    this.isPicking = false;
     /** The path that the last pick has put into the address. */
     this.picked = null;
     app.live.addEventListener("changes", ({ detail }) => this.onChanges(detail));
@@ -47,36 +47,36 @@ export class TreeView {
   }
 
   /** Arrows pass over rows faster than nodes need to be read. */
-  pick(path) {
+  async pick(path) {
     this.rows.tree.selected = path;
     this.rows.view.draw();
-    clearTimeout(this.timer);
-    this.timer = setTimeout(() => {
-      const { tab } = this.node;
-      this.timer = 0;
-      this.picked = path;
-      location.hash = address("tree", path, { at: app.asOf, tab: tab === "value" ? null : tab });
-    }, MOVING_MS);
+    this.isPicking = true;
+    await this.visit.begin("pick").sleep(MOVING_MS);
+    const { tab } = this.node;
+    this.isPicking = false;
+    this.picked = path;
+    location.hash = address("tree", path, { at: app.asOf, tab: tab === "value" ? null : tab });
   }
 
-  async show({ path, query }) {
-    this.isShown = true;
+  get isShown() {
+    return !this.visit.isOver;
+  }
+
+  async show({ path, query }, visit) {
+    if (visit !== this.visit) {
+      this.visit = visit;
+      this.isPicking = false;
+      this.rows.enter(visit);
+    }
     const at = Number(query.at);
     app.setAsOf(query.at && Number.isSafeInteger(at) && at > 0 ? at : null);
     if (!this.rows.tree.directory(ROOT)) this.rows.start();
     this.rows.create.disabled = app.asOf !== null;
-    const read = this.node.show(path, query);
+    const read = this.node.show(path, query, visit);
     // A key can come between a pick and its hashchange event. The cursor must not jump back then.
-    if (!this.timer || path !== this.picked) await this.rows.select(path);
+    if (!this.isPicking || path !== this.picked) await this.rows.select(path);
     this.rows.follow();
     await read;
-  }
-
-  leave() {
-    this.isShown = false;
-    this.rows.doubtAll();
-    clearTimeout(this.timer);
-    this.timer = 0;
   }
 
   restart() {
