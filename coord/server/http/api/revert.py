@@ -105,7 +105,7 @@ class _Wanted(NamedTuple):
 
 
 class _History:
-    """Reads pages of history or of current znodes with the caller's rights, and limits their total size."""
+    """Reads pages of znodes with the caller's rights, and limits their total size."""
 
     def __init__(self, call: Call, caller: Caller) -> None:
         self._call, self._caller = call, caller

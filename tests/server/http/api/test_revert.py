@@ -422,6 +422,7 @@ async def test_earlier_deletes_are_not_reported_if_nothing_is_missing(api, kind)
     assert (await previewed(api, good))[0]["earlier_deletes"] is None
 
 
+@pytest.mark.parametrize("api", [{"feature_level": 3}], indirect=True)
 async def test_a_history_that_is_too_short_points_to_backups(api):
     """The reported start works on every route that takes a revision, and the one before fails."""
     made(api)

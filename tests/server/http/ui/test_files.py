@@ -106,6 +106,4 @@ def test_views_read_only_through_a_visit() -> None:
     direct = re.compile(r"import .*\b(ask|get)\b.*/api\.js|\bfetch\(")
     found = {name for name, file in FILES.items() if direct.search(file.body.decode())}
     page_wide = {"api", "app", "clients", "live", "login", "visit"}
-    # These draw only into elements that are discarded with them, or through PollingView's visit.
-    contained = {"node/delete", "node/deleted", "node/restore", "views/cluster"}
-    assert found <= {f"js/{name}.js" for name in page_wide | contained}
+    assert found <= {f"js/{name}.js" for name in page_wide}

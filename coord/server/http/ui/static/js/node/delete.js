@@ -1,6 +1,5 @@
 // Deleting: a dialog that first says what will go.
 
-import { get } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { openDialog } from "/page/js/dialogs.js";
 import { h, replace } from "/page/js/dom.js";
@@ -30,11 +29,12 @@ export function askDelete(node, done) {
         typed,
       )
     : null;
-  const { button } = openDialog({
+  const { button, visit } = openDialog({
     title: `Delete ${namedText(path)}`,
     body: [what, confirm],
     action: hasChildren ? "Delete subtree" : "Delete",
     tone: "danger",
+    entered: () => null, // A typed confirmation is not worth keeping.
     submit: async () => {
       if (hasChildren && typed.value !== path) throw new Error("The path does not match.");
       const deleted = hasChildren ? await deleteAll(path) : await deleteAlone(node);
@@ -42,7 +42,7 @@ export function askDelete(node, done) {
       done();
     },
   });
-  describe(node, what, button).catch((problem) => replace(what, h("p.bad", {}, problem.message)));
+  describe(node, what, button, visit).catch((problem) => replace(what, h("p.bad", {}, problem.message)));
 }
 
 async function deleteAll(path) {
@@ -60,14 +60,14 @@ async function deleteAlone(node) {
   return 1;
 }
 
-async function describe({ path, stat }, what, button) {
+async function describe({ path, stat }, what, button, visit) {
   if (!stat.children) {
     replace(what, goingAlone(path, stat));
     return;
   }
   const [{ count: below }, { children }] = await Promise.all([
-    get(`/v1/count${escaped(path)}`),
-    get(`/v1/children${escaped(path)}`, { level: "stale", limit: NAMED }),
+    visit.get(`/v1/count${escaped(path)}`),
+    visit.get(`/v1/children${escaped(path)}`, { level: "stale", limit: NAMED }),
   ]);
   const owned = children.filter((child) => child.stat?.owner_session).length;
   button.disabled = below + 1 > RECURSIVE_MAX;

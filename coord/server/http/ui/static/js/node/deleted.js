@@ -1,10 +1,9 @@
 // The children of a znode that were deleted recently, each with a way to restore it.
 
-import { ask } from "/page/js/api.js";
 import { app } from "/page/js/app.js";
 import { badge, empty, problemBox, table } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
-import { count, namedText, shownName, when } from "/page/js/format.js";
+import { count, decodedElement, namedText, shownName, when } from "/page/js/format.js";
 import { historyReach } from "/page/js/history_reach.js";
 import { who } from "/page/js/node/history.js";
 import { PATIENCE_MS, restoreButton } from "/page/js/node/restore.js";
@@ -19,10 +18,10 @@ export class DeletedTab {
     this.list = null;
   }
 
-  draw(body, path, node) {
-    if (this.list?.path !== path || !body.contains(this.list.element)) {
+  draw(body, path, node, visit) {
+    if (this.list?.visit !== visit || !body.contains(this.list.element)) {
       const element = h("div.deleted", {}, h("p.empty", { "aria-busy": "true" }, "Loading…"));
-      this.list = { path, element, skip: 0, loads: 0, isLoading: false };
+      this.list = { path, element, visit, skip: 0, isLoading: false };
       replace(body, element);
     }
     this.list.wanted = `${node?.stat.children_revision} ${app.login.user}`;
@@ -39,20 +38,19 @@ async function refresh(list) {
     list.shown = list.wanted;
     await load(list);
     const rest = Math.max(REST_MS_MIN, REST_TIMES * (performance.now() - began));
-    await new Promise((resolve) => setTimeout(resolve, rest));
+    await list.visit.sleep(rest);
   }
   list.isLoading = false;
 }
 
 async function load(list) {
-  const { path, element, skip } = list;
-  const number = ++list.loads;
-  const options = { query: { limit: LISTED, skip }, patienceMs: PATIENCE_MS };
-  const content = await ask("GET", `/v1/deleted${escaped(path)}`, options).then(
+  const { path, element, skip, visit } = list;
+  const options = { patienceMs: PATIENCE_MS };
+  const content = await visit.get(`/v1/deleted${escaped(path)}`, { limit: LISTED, skip }, options).then(
     (page) => listed(page, list),
     (problem) => problemBox(problem, () => load(list)),
   );
-  if (number !== list.loads || !element.isConnected) return;
+  if (skip !== list.skip) return; // The user has turned the page.
   // New rows push the others down, and the focus must follow its button.
   const label = element.contains(document.activeElement) && document.activeElement.ariaLabel;
   keepFocus(element, () => replace(element, content));
@@ -104,7 +102,7 @@ function row(entry) {
   const link = h("a.link.mono", { href: address("tree", path, { tab: "history" }) }, h("bdi", {}, shownName(name)));
   return {
     cells: [
-      [link, entry.exists ? [" ", badge("exists again")] : null],
+      [link, decodedElement(name), entry.exists ? [" ", badge("exists again")] : null],
       when(entry.wall_ms),
       who(entry),
       restoreButton("Restore", `Restore ${namedText(name)}`, { path, deletedAt: revision }),

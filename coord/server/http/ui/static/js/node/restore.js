@@ -1,6 +1,5 @@
 // Restoring from history, or copying: a dialog that shows the difference, and then applies exactly that.
 
-import { ask } from "/page/js/api.js";
 import { app, toast } from "/page/js/app.js";
 import { problemBox } from "/page/js/controls.js";
 import { openDialog } from "/page/js/dialogs.js";
@@ -14,8 +13,8 @@ import { escaped } from "/page/js/paths.js";
 /** Reading the history of a large subtree takes longer than other requests. */
 export const PATIENCE_MS = 600_000;
 const LISTED = 500;
-const RESTORING = { action: "Restore", doing: "Restoring", done: "Restored", past: "restored", input: "history" };
-const COPYING = { action: "Copy", doing: "Copying to", done: "Copied to", past: "copied", input: "subtree" };
+const RESTORING = { action: "Restore", done: "Restored", past: "restored", input: "history" };
+const COPYING = { action: "Copy", done: "Copied to", past: "copied", input: "subtree" };
 
 export function restoreButton(text, label, target) {
   return h("button.small", { type: "button", "aria-label": label, onclick: () => askRestore(target) }, text);
@@ -58,16 +57,16 @@ class RestoreDialog {
     this.options.missing.hidden = revisions !== undefined;
     this.options.recursive.hidden = !recursive;
     this.options.counters.hidden = true;
-    const { dialog, button, close } = openDialog({
+    const { dialog, button, close, visit } = openDialog({
       title: source ? `Copy ${namedText(source)} to ${namedText(path)}` : `Restore ${namedText(path)}`,
       body: [this.view, ...Object.values(this.options)],
       action: this.words.action,
       isWide: true,
       submit: () => this.apply(),
     });
-    Object.assign(this, { dialog, button, close });
-    dialog.addEventListener("close", () => {
-      this.cancel.abort();
+    Object.assign(this, { dialog, button, close, visit });
+    this.closed = new Promise((resolve) => dialog.addEventListener("close", resolve));
+    this.closed.then(() => {
       if (this.isRestored) app.dispatchEvent(new CustomEvent("restored", { detail: path }));
     });
     /** Whether the start of the delete has yet to be found. */
@@ -84,21 +83,18 @@ class RestoreDialog {
   }
 
   async preview() {
-    this.cancel?.abort();
-    this.cancel = new AbortController();
-    const { signal } = this.cancel;
+    const visit = this.visit.begin("preview");
     const wanted = { ...this.wanted };
     this.shown = null;
     this.button.disabled = true;
     this.draw(h("p.muted", { "aria-busy": "true" }, `Reading the ${this.words.input}…`));
     let plan;
     try {
-      plan = await ask("GET", this.url, { query: { ...wanted, limit: LISTED }, signal, patienceMs: PATIENCE_MS });
+      plan = await visit.get(this.url, { ...wanted, limit: LISTED }, { patienceMs: PATIENCE_MS });
     } catch (problem) {
-      if (!signal.aborted) this.draw(problemBox(problem, () => this.preview()));
+      this.draw(problemBox(problem, () => this.preview()), this.interruption());
       return;
     }
-    if (signal.aborted) return;
     const start = this.isSeeking && (plan.before_deletes ?? plan.before_interrupted_deletes);
     if (start) {
       if (!plan.before_deletes) this.lastPart ??= plan.revision;
@@ -110,7 +106,7 @@ class RestoreDialog {
     this.button.disabled = !plan.operations;
     if (plan.slow_counters) this.options.counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
-    this.draw(summary(plan, wanted, this.isUndelete), this.warnings(plan), changeList(plan));
+    this.draw(summary(plan, wanted, this.isUndelete), this.interruption(), this.warnings(plan), changeList(plan));
   }
 
   goTo(revision) {
@@ -125,22 +121,28 @@ class RestoreDialog {
     if (!this.dialog.contains(focused) || focused.disabled) this.dialog.querySelector("button").focus();
   }
 
+  interruption() {
+    const revision = this.isUndelete && this.lastPart;
+    if (!revision) return null;
+    const onclick = () => {
+      this.isUndelete = this.isSeeking = false;
+      this.goTo(revision);
+    };
+    return h(
+      "p.doubt",
+      {},
+      "Other clients wrote to this subtree while it was being deleted. Those writes are not restored. ",
+      h("button.small", { type: "button", onclick }, "Undo only the deletes after them"),
+    );
+  }
+
   warnings(plan) {
     const earlier = () => this.goTo(plan.before_deletes);
     const further = () => {
       this.isUndelete = false;
       this.goTo(plan.earlier_deletes.before);
     };
-    const later = () => {
-      const revision = this.lastPart;
-      Object.assign(this, { isUndelete: false, lastPart: null });
-      this.goTo(revision);
-    };
     const warnings = [
-      this.isUndelete && this.lastPart && [
-        "Other clients wrote to this subtree while it was being deleted. Those writes are not restored. ",
-        h("button.small", { type: "button", onclick: later }, "Undo only the deletes after them"),
-      ],
       plan.before_deletes && [
         "This revision is in the middle of a series of deletes, so some znodes would stay deleted. ",
         h("button.small", { type: "button", onclick: earlier }, "Go back to before the first delete"),
@@ -169,8 +171,8 @@ class RestoreDialog {
     try {
       await app.write("POST", this.url, { body, patienceMs: PATIENCE_MS });
     } catch (problem) {
-      if (!this.dialog.open) toast(`${this.words.doing} ${namedText(this.path)} failed: ${problem.message}`);
-      else await this.preview();
+      // A preview never settles once the dialog is closed, and the failure must still be reported.
+      if (!this.visit.isOver) await Promise.race([this.preview(), this.closed]);
       throw this.explained(problem);
     }
     this.isRestored = true;

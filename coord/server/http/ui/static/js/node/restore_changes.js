@@ -3,7 +3,7 @@
 import { badge } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { bytes as size, count, counted, duration, namedText, pathElement } from "/page/js/format.js";
-import { compare } from "/page/js/values/compare.js";
+import { compare, compareValues } from "/page/js/values/compare.js";
 import { bytesOf } from "/page/js/values/detect.js";
 
 const TONES = { create: "good", delete: "bad", change: "accent", replace: "doubt", expire: "doubt" };
@@ -80,9 +80,9 @@ function values(states) {
   if (present.every(({ bytes }) => !bytes)) return h("p.muted", {}, "The value is empty.");
   if (present.some(({ value }) => value === undefined))
     return h("p.muted", {}, "The value is left out because of the preview's size. The znode's History shows it.");
-  const { lines, element } = compare(...states.map((state) => state && bytesOf(state)));
-  const isVisible = lines.some(({ kind }) => kind === "added" || kind === "removed");
-  return isVisible ? element : h("p.muted", {}, "The values differ only in their formatting.");
+  const place = h("p.muted", { "aria-busy": "true" }, "Comparing…");
+  compareValues(...states.map((state) => state && bytesOf(state))).then(({ element }) => place.replaceWith(element));
+  return place;
 }
 
 function aclText({ acl }) {

@@ -1,6 +1,5 @@
 // The cluster: how it stands, who leads and who led before, how it performs, what a change would do.
 
-import { get } from "/page/js/api.js";
 import { badge, panel, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";
 import { bytes, count, duration, when, whyLeading } from "/page/js/format.js";
@@ -38,11 +37,11 @@ export class ClusterView extends PollingView {
     this.membership = new Membership();
   }
 
-  async ask() {
+  async ask(_target, visit) {
     const [cluster, samples, ready] = await Promise.all([
-      get("/v1/cluster"),
-      get("/v1/samples"),
-      readiness(),
+      visit.get("/v1/cluster"),
+      visit.get("/v1/samples"),
+      readiness(visit),
     ]);
     return { cluster, samples, ready };
   }
@@ -82,7 +81,7 @@ export class ClusterView extends PollingView {
           "div.stack",
           {},
           panel(`Readiness of server ${cluster.node}`, checks(ready)),
-          panel("Leaders", leaders(cluster), h("span.muted.small", {}, "newest first")),
+          panel("Leaders", leaders(cluster), h("span.muted.small", {}, "recent terms, newest first")),
         ),
       ),
     ];
@@ -90,9 +89,9 @@ export class ClusterView extends PollingView {
 }
 
 /** /readyz answers 503 with the same body when the node is not ready. */
-async function readiness() {
+async function readiness(visit) {
   try {
-    return await get("/readyz");
+    return await visit.get("/readyz");
   } catch (problem) {
     if (problem.more?.checks) return problem.more;
     throw problem;
