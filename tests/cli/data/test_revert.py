@@ -7,11 +7,9 @@ import shlex
 import time
 
 import pytest
-from click.testing import CliRunner
 
 from coord.cli.common import exits
 from coord.cli.data.revert import command
-from coord.cli.root import root
 from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
 from coord.model.errors import ConnectionLostError
 from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
@@ -22,45 +20,9 @@ from coord.revert.moment import Moment, parse_moment
 from coord.store.query import reader
 from coord.testing import Cluster
 from coord_client import Client, sync
+from tests.cli.data.revert_world import LOCAL, OWN, World
 
 NOW_MS = 1_772_375_400_000  # 2026-03-01T14:30:00Z
-LOCAL = (Acl(ALL, "ip", "127.0.0.1"),)
-OWN = (Acl(ALL, "auth", ""),)
-
-
-class World:
-    """A server, a client that has authenticated as ann, and an anonymous command line."""
-
-    def __init__(self, hosts, client):
-        self.hosts, self.client = hosts, client
-
-    def run(self, *argv, code=0, chroot="", **env):
-        runner = CliRunner(env={"COORD_HOSTS": self.hosts + chroot, **env})
-        result = runner.invoke(root, [str(it) for it in argv], catch_exceptions=False)
-        assert result.exit_code == code, result.output
-        return result
-
-    def revert(self, path, to, *flags, **options):
-        return self.run("revert", path, "--to", to, "--yes", *flags, **options)
-
-    def plan(self, path, to, *flags):
-        """(action or result, note) by path."""
-        lines = self.revert(path, to, "--json", "--dry-run", *flags).stdout.splitlines()
-        return {it["path"]: (it["action"], it.get("note")) for it in map(json.loads, lines[:-1])}
-
-    def make(self, **values):
-        """Create /a/b for a_b; return the revision."""
-        for name, data in values.items():
-            self.client.put("/" + name.replace("_", "/"), data, make_parents=True)
-        return self.client.sync()
-
-    def tree(self, path="/app"):
-        if self.client.exists(path) is None:
-            return {}
-        found = {path: (self.client.get(path).data, self.client.get_acl(path)[0])}
-        for name in self.client.children(path):
-            found |= self.tree(f"{path}/{name}")
-        return found
 
 
 @pytest.fixture

@@ -33,8 +33,8 @@ from coord.store.recovery.snapshot_file import open_sealed, seal_snapshot
 from coord.testing import Cluster
 from coord_client import Client, sync
 from coord_client.operations import Kind
-from tests.cli import test_windows
-from tests.cli.data.test_revert import LOCAL, OWN, World
+from tests.cli import windows
+from tests.cli.data.revert_world import LOCAL, OWN, World
 
 ANN = {"COORD_AUTH": "digest:ann:pw"}
 KINDS = pytest.mark.parametrize("kind", ["backup", "export"])
@@ -344,7 +344,7 @@ def test_files_are_read_on_windows_without_the_server_extra(site):
         f"revert /{kind} --from {site.save(kind)} --from-path /app -y --hosts {site.hosts}"
         for kind in ("backup", "export")
     ]
-    shown = subprocess.check_output([sys.executable, "-c", without + test_windows.PROGRAM, *lines])
+    shown = subprocess.check_output([sys.executable, "-c", without + windows.PROGRAM, *lines])
     assert [code for code, _ in json.loads(shown)] == [0, 0], shown
     assert site.client.get("/backup").data == site.client.get("/export").data == b"1"
 

@@ -1,0 +1,48 @@
+"""What the tests of ``coord revert`` share."""
+
+from __future__ import annotations
+
+import json
+
+from click.testing import CliRunner
+
+from coord.cli.root import root
+from coord.model.acl import ALL, Acl
+
+LOCAL = (Acl(ALL, "ip", "127.0.0.1"),)
+OWN = (Acl(ALL, "auth", ""),)
+
+
+class World:
+    """A server, a client that has authenticated as ann, and an anonymous command line."""
+
+    def __init__(self, hosts, client):
+        self.hosts, self.client = hosts, client
+
+    def run(self, *argv, code=0, chroot="", **env):
+        runner = CliRunner(env={"COORD_HOSTS": self.hosts + chroot, **env})
+        result = runner.invoke(root, [str(it) for it in argv], catch_exceptions=False)
+        assert result.exit_code == code, result.output
+        return result
+
+    def revert(self, path, to, *flags, **options):
+        return self.run("revert", path, "--to", to, "--yes", *flags, **options)
+
+    def plan(self, path, to, *flags):
+        """(action or result, note) by path."""
+        lines = self.revert(path, to, "--json", "--dry-run", *flags).stdout.splitlines()
+        return {it["path"]: (it["action"], it.get("note")) for it in map(json.loads, lines[:-1])}
+
+    def make(self, **values):
+        """Create /a/b for a_b; return the revision."""
+        for name, data in values.items():
+            self.client.put("/" + name.replace("_", "/"), data, make_parents=True)
+        return self.client.sync()
+
+    def tree(self, path="/app"):
+        if self.client.exists(path) is None:
+            return {}
+        found = {path: (self.client.get(path).data, self.client.get_acl(path)[0])}
+        for name in self.client.children(path):
+            found |= self.tree(f"{path}/{name}")
+        return found
