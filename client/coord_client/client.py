@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -445,7 +446,7 @@ class Client:
         request = rq.Get(self._full(checked_path(path)), False, level)
         if revision is not None:
             ask = partial(self._call, kind=Kind.READ, timeout_s=timeout_s)
-            return await get_earlier(ask, request, path, revision)
+            return await get_earlier(ask, request, path, revision, time.time_ns() // 1_000_000)
         reply = await self._call(request, Kind.READ, timeout_s)
         data, stat = reply.body
         return Node(path, data, Stat.unpack(stat), reply.revision)

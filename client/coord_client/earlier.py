@@ -30,9 +30,11 @@ _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _TOO_OLD: Final = "this server cannot read an earlier revision; it must be newer than 0.4.0"
 
 
-async def get_earlier(ask: Ask, request: rq.Get, path: str, when: int | datetime) -> Node:
+async def get_earlier(
+    ask: Ask, request: rq.Get, path: str, when: int | datetime, now_ms: int
+) -> Node:
     """Answer ``request`` as of ``when``. ``path`` is the request's path without the chroot."""
-    cursor = _start(when)
+    cursor = _start(when, now_ms)
     found: tuple[bytes | None, Stat] | None = None
     try:
         reply = await ask(request)
@@ -70,13 +72,14 @@ def _is_unchanged(stat: Stat, revision: int) -> bool:
     return max(stat.mzxid, stat.pzxid) <= revision and not stat.aversion
 
 
-def _start(when: object) -> dict[str, int]:
+def _start(when: object, now_ms: int) -> dict[str, int]:
     if isinstance(when, datetime):
         if when.utcoffset() is None:
             raise BadArgumentsError(f"{when} is ambiguous without a time zone")
-        if when > datetime.now(UTC):
+        time_ms = (when - _EPOCH) // timedelta(milliseconds=1)
+        if time_ms > now_ms:
             raise BadArgumentsError(f"{when} is in the future")
-        return {"since": 0, "time_ms": max((when - _EPOCH) // timedelta(milliseconds=1), 1)}
+        return {"since": 0, "time_ms": max(time_ms, 1)}
     if type(when) is not int or not 0 < when <= REVISION_MAX:
         raise BadArgumentsError(
             f"revision must be an integer from 1 to {REVISION_MAX} or a datetime, not {when!r}"

@@ -206,6 +206,7 @@ def admin_options(scene):
             "before": (0, scene.middle + 1),
             "limit": (0, 1),
             "since": (None, scene.first, scene.middle),
+            "single": BOTH,
             "recursive": BOTH,
         },
         rq.USAGE: {
@@ -324,10 +325,12 @@ def http_options(scene, endpoint, schemas):
     acl = [{"permissions": ["read"], "scheme": "world", "id": "anyone"}]
     operation = {"acl": acl, "token": 1, "version": 99, "field": "value", "operand": ""}
     values = {
-        **dict.fromkeys(("limit", "token", "ttl_ms"), (None, 1)),
+        **dict.fromkeys(("limit", "skip", "token", "ttl_ms"), (None, 1)),
         **dict.fromkeys(("min_revision", "wait_ms", "member"), (1,)),
         **dict.fromkeys(("name", "client", "user", "password", "value"), ("abcd",)),
         "revision": (None, scene.middle),
+        "revisions": (None, f"{scene.first + 1}-{scene.middle}"),
+        "source": (None, "/top/vault"),
         "before": (None, scene.middle + 1),
         "after": (None, "/top/vault", "/top/vault/a") if "under" in schemas else (None, "1"),
         "under": ("/", "/top/vault"),

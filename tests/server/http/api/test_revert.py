@@ -427,7 +427,8 @@ async def test_a_history_that_is_too_short_points_to_backups(api):
     """The reported start works on every route that takes a revision, and the one before fails."""
     made(api)
     write(api, *(put("/app", b"") for _ in range(70)))
-    write(api, rq.Admin(rq.DROP_HISTORY, {"through": 10}), credential=b"root:toor")
+    logged_in(api.single, b"root:toor").send(rq.Admin(rq.DROP_HISTORY, {"through": 10}))
+    api.single.pass_ms(300)
     oldest = (await api.get("/v1/cluster"))["history"]["revision"]
 
     for route in ("nodes", "children", "revert"):

@@ -10,11 +10,11 @@ export function historyReach(history) {
 }
 
 export function fromBackup() {
-  return h("span", {}, "To restore older data from a backup, use ", h("code", {}, "coord revert PATH --from FILE"), ".");
+  return h("span", {}, "To restore older data from a backup, use ", h("code.nowrap", {}, "coord revert PATH --from FILE"), ".");
 }
 
 /** In a form that `coord revert --to` accepts. A time that is rounded down would be refused. */
 function exactly(ms) {
   const iso = new Date(ms).toISOString();
-  return h("time", { datetime: iso, title: `${moment(ms)} local time` }, iso);
+  return h("time.nowrap", { datetime: iso, title: `${moment(ms)} local time` }, iso);
 }
