@@ -1,0 +1,186 @@
+"""What deploy/release.sh agrees to publish. Stand-ins for docker, helm and gh log the uploads."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+pytestmark = pytest.mark.needs("jq")
+
+ROOT = Path(__file__).parents[2]
+IMAGE = "registry.example/team/coord:1.2.3"
+PLAIN, COMPILED = "coord-1.2.3-py3-none-any.whl", "coord-1.2.3-cp312-cp312-linux_x86_64.whl"
+CHART = "coord-1.2.3.tgz"
+TESTED = {
+    "plain-wheel": [PLAIN],
+    "compiled-wheel.cpython-312": [COMPILED],
+    "image": ["image.tar"],
+    "chart": [CHART, "image.tar"],
+}
+STAND_IN = f"""#!/usr/bin/env bash
+call="${{0##*/}} $*"
+case $call in
+  "${{BROKEN:-nothing}}"*) echo "service unavailable" >&2; exit 1 ;;
+  "docker load"*) echo "Loaded image: {IMAGE}" ;;
+  "gh api"*/commits/*) echo "${{TAGGED:-$(git rev-parse HEAD)}}" ;;
+  "gh api"*/releases*) jq "${{!#}}" <<<"${{RELEASES:-[]}}" ;;
+  *) echo "$call" >>"$HOME/uploads" ;;
+esac
+"""
+
+
+class Checkout:
+    """A repository at version 1.2.3 whose artifacts have all passed their tests."""
+
+    def __init__(self, root):
+        self.root, self.built = root, root / "build/release"
+        self.environment = {
+            "PATH": f"{root / 'bin'}:{os.environ['PATH']}",
+            "HOME": str(root),
+            "REGISTRY": "registry.example",
+            "GITHUB_REPOSITORY": "Team/Coord",
+            "GITHUB_SERVER_URL": "https://git.example",
+        }
+        for tool in ("docker", "helm", "gh"):
+            self._write(f"bin/{tool}", STAND_IN).chmod(0o755)
+        self._write(".gitconfig", "[user]\nname = test\nemail = test@example.com\n")
+        self._git("init")
+        commit = self.commit()
+        shutil.copy(ROOT / "deploy/release.sh", root / "deploy")
+        for step, files in TESTED.items():
+            self._write(self.built / files[0], files[0])
+            sums = "".join(f"{hashlib.sha256(it.encode()).hexdigest()}  {it}\n" for it in files)
+            self._write(self.built / f"{step}.tested", commit + sums)
+
+    def commit(self, package="1.2.3", chart="1.2.3", section="1.2.3"):
+        """Commit these versions, and return a line with the commit's id."""
+        self._git(
+            "add",
+            self._write("coord/__init__.py", f'__version__ = "{package}"\n'),
+            self._write("deploy/helm/coord/Chart.yaml", f"name: coord\nversion: {chart}\n"),
+            self._write("CHANGELOG.md", f"## {section}\n\n## 0.4.0\n"),
+        )
+        self._git("commit", "--allow-empty", "--message", "release")
+        return self._git("rev-parse", "HEAD")
+
+    def publish(self, tag="v1.2.3", **variables):
+        """The finished process, and the commands that uploaded something."""
+        log = self._write("uploads", "")
+        done = subprocess.run(
+            [self.root / "deploy/release.sh", "publish", tag],
+            env=self.environment | variables,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return done, log.read_text().splitlines()
+
+    def refusal(self, *tag, **variables):
+        """The message of an attempt that must fail before it uploads anything."""
+        done, uploads = self.publish(*tag, **variables)
+        assert (done.returncode, uploads) == (1, [])
+        return done.stderr
+
+    def _git(self, *words):
+        command = ["git", "-C", self.root, *words]
+        return subprocess.check_output(command, env=self.environment, text=True)
+
+    def _write(self, name, text):
+        file = self.root / name
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        return file
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    """A release that is ready to be published."""
+    return Checkout(tmp_path)
+
+
+def listing(tag="v1.2.3", *, draft=False, assets=("SHA256SUMS",)):
+    """GitHub's list of releases, with one entry."""
+    files = [{"name": it} for it in assets]
+    return json.dumps([{"tag_name": tag, "draft": draft, "assets": files}])
+
+
+@pytest.mark.parametrize("releases", ["[]", listing("v0.4.0"), listing(draft=True)])
+def test_only_the_tested_files_are_published(checkout, releases):
+    """Neither another release nor the draft of an interrupted run prevents it."""
+    (checkout.built / "coord-1.2.3-untested.whl").touch()
+    done, (image, chart, release) = checkout.publish(RELEASES=releases)
+    assert done.returncode == 0, done.stderr
+    assert image == f"docker push {IMAGE}"
+    assert chart == f"helm push {CHART} oci://registry.example/team/coord/charts"
+    assert release.startswith(f"gh release create v1.2.3 {PLAIN} {COMPILED} {CHART} SHA256SUMS --")
+
+
+@pytest.mark.parametrize(
+    ("tag", "versions", "reason"),
+    [
+        ("v0.4.0", {}, "__init__.py has the version 1.2.3"),
+        ("v1.2.3.dev0", {"package": "1.2.3.dev0"}, "has the form"),
+        ("v1.2.3", {"package": "1.2.3.dev0"}, "__init__.py has the version 1.2.3.dev0"),
+        ("v1.2.3", {"chart": "1.2.3-dev0"}, "Chart.yaml has the version 1.2.3-dev0"),
+        ("v1.2.3", {"section": "Unreleased"}, "has no section"),
+        ("v1.2.3", {}, "from another commit"),
+    ],
+)
+def test_the_tag_the_commit_and_the_files_must_agree(checkout, tag, versions, reason):
+    """The message names the one that differs."""
+    checkout.commit(**versions)
+    assert reason in checkout.refusal(tag)
+
+
+@pytest.mark.parametrize("step", TESTED)
+def test_one_changed_or_untested_file_stops_everything(checkout, step):
+    """The other files are not published either."""
+    (checkout.built / TESTED[step][0]).write_text("rebuilt")
+    assert "has changed" in checkout.refusal()
+    (checkout.built / f"{step}.tested").unlink()
+    assert "has not passed" in checkout.refusal()
+
+
+@pytest.mark.parametrize(
+    ("variables", "reason"),
+    [
+        ({"TAGGED": "f" * 40}, "is the commit fff"),
+        ({"REGISTRY": "other.example"}, "image.tar is not other.example"),
+        ({"RELEASES": listing(assets=())}, "exists without its files"),
+        ({"BROKEN": "gh api --paginate"}, "service unavailable"),
+    ],
+)
+def test_an_unexpected_state_of_the_host_stops_everything(checkout, variables, reason):
+    """In particular, a failed lookup does not count as a missing release."""
+    assert reason in checkout.refusal(**variables)
+
+
+def test_a_rerun_finishes_a_release_and_then_changes_nothing(checkout):
+    """The GitHub release marks the end, so it must not appear after a failed push."""
+    done, uploads = checkout.publish(BROKEN="helm push")
+    assert (done.returncode, uploads) == (1, [f"docker push {IMAGE}"])
+    done, uploads = checkout.publish()
+    assert (done.returncode, len(uploads)) == (0, 3)
+    done, uploads = checkout.publish(RELEASES=listing())
+    assert (done.returncode, uploads) == (0, [])
+
+
+def test_the_only_job_that_may_write_waits_for_all_others():
+    """A new test job that it did not wait for could fail after the release is out."""
+    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+    jobs = workflow["jobs"]
+
+    def with_needed(name):
+        needs = jobs[name].get("needs", [])
+        return {name}.union(*map(with_needed, [needs] if isinstance(needs, str) else needs))
+
+    assert set(workflow["permissions"].values()) == {"read"}
+    assert [name for name, job in jobs.items() if "permissions" in job] == ["publish"]
+    assert with_needed("publish") == set(jobs)
