@@ -12,7 +12,6 @@ import { isGzip } from "/page/js/values/gzip.js";
 
 const PAGE = 50;
 const PREVIEW = 90;
-const VALUES_BYTES_MAX = 256 * 1024;
 const KINDS = {
   created: ["created", "good"],
   data: ["value", "accent"],
@@ -43,35 +42,24 @@ export class HistoryTab {
     const visit = this.visit.begin("changes");
     let page;
     try {
-      page = await this.read(path, before, visit);
+      page = await visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before, values: true });
     } catch (problem) {
       replace(body, problemBox(problem, () => this.load(body, before)));
       return;
     }
-    this.changes = before === undefined ? page.changes : [...this.changes, ...page.changes];
+    this.changes = keyed(before === undefined ? page.changes : [...this.changes, ...page.changes]);
     this.next = page.more ? page.next : null;
     this.floor = page.floor;
     this.pickDefault();
     this.drawAll(body);
   }
 
-  /** A page of changes, with their values unless these are large. */
-  async read(path, before, visit) {
-    const page = await visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before });
-    const bytes = page.changes.reduce((sum, { stat }) => sum + (stat?.bytes ?? 0), 0);
-    if (bytes > VALUES_BYTES_MAX) return page;
-    return visit.get(`/v1/history${escaped(path)}`, { limit: PAGE, before, values: true });
-  }
-
   /** The two newest values, unless two others were chosen. */
   pickDefault() {
-    const withValues = this.changes.filter(hasValue);
-    const known = (revision) => withValues.some((change) => change.revision === revision);
-    const asked = { from: Number(this.query.from), to: Number(this.query.to) };
-    if (known(asked.from) && known(asked.to)) this.picked = asked;
-    else
-      this.picked =
-        withValues.length > 1 ? { from: withValues[1].revision, to: withValues[0].revision } : null;
+    const keys = this.changes.filter(hasValue).map(({ key }) => key);
+    const { from, to } = this.query;
+    if (keys.includes(from) && keys.includes(to)) this.picked = { from, to };
+    else this.picked = keys.length > 1 ? { from: keys[1], to: keys[0] } : null;
   }
 
   drawAll(body) {
@@ -122,7 +110,7 @@ export class HistoryTab {
   cells(change) {
     const [kind, tone] = KINDS[change.kind] ?? [change.kind, ""];
     return [
-      hasValue(change) && this.picked ? this.radios(change.revision) : "",
+      hasValue(change) && this.picked ? this.radios(change) : "",
       String(change.revision),
       badge(kind, tone),
       when(change.wall_ms),
@@ -145,16 +133,16 @@ export class HistoryTab {
     return restoreButton("Restore", `Restore revision ${revision}`, { path, revision });
   }
 
-  radios(revision) {
+  radios({ key, revision }) {
     const radio = (side, label) =>
       h("input", {
         type: "radio",
         name: side,
-        checked: this.picked[side] === revision,
+        checked: this.picked[side] === key,
         "aria-label": `${label} revision ${revision}`,
         title: `${label} this`,
         onchange: () => {
-          this.picked[side] = revision;
+          this.picked[side] = key;
           this.query = { tab: "history", ...this.picked };
           history.replaceState(null, "", nodeAddress(this.path, this.query));
           this.drawDifference();
@@ -170,21 +158,8 @@ export class HistoryTab {
       return;
     }
     replace(this.difference, h("p.empty", { "aria-busy": "true" }, "Comparing…"));
-    try {
-      const revisions = [this.picked.from, this.picked.to];
-      const [from, to] = await Promise.all(revisions.map((revision) => this.withValue(revision, visit)));
-      this.fillDifference(from, to, await visit.wait(compareValues(bytesOf(from), bytesOf(to))));
-    } catch (problem) {
-      replace(this.difference, problemBox(problem, () => this.drawDifference()));
-    }
-  }
-
-  /** A change with its value: a large one is read when it is compared. */
-  async withValue(revision, visit) {
-    const change = this.changes.find((one) => one.revision === revision);
-    if (change.value !== undefined && change.value !== null) return change;
-    const node = await visit.get(`/v1/nodes${escaped(this.path)}`, { revision, encoding: "base64" });
-    return { ...change, value: node.value, encoding: node.encoding };
+    const [from, to] = [this.picked.from, this.picked.to].map((key) => this.changes.find((one) => one.key === key));
+    this.fillDifference(from, to, await visit.wait(compareValues(bytesOf(from), bytesOf(to))));
   }
 
   fillDifference(from, to, { form, lines, element }) {
@@ -205,6 +180,15 @@ export class HistoryTab {
       element,
     );
   }
+}
+
+/** A transaction can write a znode several times, so a revision alone does not identify a value. */
+function keyed(changes) {
+  let earlier = 0;
+  return changes.map((change, at) => {
+    earlier = change.revision === changes[at - 1]?.revision ? earlier + 1 : 0;
+    return { ...change, key: earlier ? `${change.revision}-${earlier}` : String(change.revision) };
+  });
 }
 
 function hasValue(change) {
