@@ -183,11 +183,12 @@ def test_bad_arguments(arguments):
 
 
 def test_a_percent_encoded_path_matches_in_both_forms():
-    """The escapes lie at every alignment, in names that are decoded in several pieces."""
+    """The escapes lie at every alignment, in paths that are decoded in several pieces."""
     peer = Single().client()
+    parent = "/" + "p" * 300
     url = quote("dubbo://10.0.0.7:20880/订单?side=provider", safe="")
-    paths = sorted(f"/{'x' * length}100%{'-' + url}" for length in range(440, 520))
-    write(peer, *map(create, paths))
+    paths = sorted(f"{parent}/{'x' * length}100%-{url}" for length in range(140, 220))
+    write(peer, create(parent), *map(create, paths))
     for text in ("7:20880/订单?SIDE", "7%3a20880", "100%-dubbo:"):
         assert list(dict(matches(peer, text))) == paths
     assert not matches(peer, "7:20880", **{"in": "values"})
