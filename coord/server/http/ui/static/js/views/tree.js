@@ -47,15 +47,18 @@ export class TreeView {
   }
 
   /** Arrows pass over rows faster than nodes need to be read. */
-  async pick(path) {
+  pick(path) {
     this.rows.tree.selected = path;
     this.rows.view.draw();
     this.isPicking = true;
-    await this.visit.begin("pick").sleep(MOVING_MS);
-    const { tab } = this.node;
-    this.isPicking = false;
-    this.picked = path;
-    location.hash = address("tree", path, { at: app.asOf, tab: tab === "value" ? null : tab });
+    const visit = this.visit.begin("pick");
+    setTimeout(() => {
+      if (visit.isOver) return;
+      const { tab } = this.node;
+      this.isPicking = false;
+      this.picked = path;
+      location.hash = address("tree", path, { at: app.asOf, tab: tab === "value" ? null : tab });
+    }, MOVING_MS);
   }
 
   get isShown() {
