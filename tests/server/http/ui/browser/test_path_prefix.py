@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import subprocess
-import time
 from contextlib import closing
 from pathlib import Path
 from urllib.parse import quote
@@ -13,6 +12,7 @@ import pytest
 
 from coord.tls.authority import Identity
 from tests.integration.processes import HOST, free_port
+from tests.polling import wait_until
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.server.http.ui.browser.signing_in import sign_in
 from tests.tls.other_ca import Party
@@ -50,9 +50,7 @@ def proxy(cluster, tmp_path):
         }}""")
     with subprocess.Popen(["nginx", "-p", tmp_path, "-e", "stderr", "-c", "nginx.conf"]) as nginx:
         try:
-            while not (tmp_path / "pid").exists():  # nginx writes it once it listens.
-                assert nginx.poll() is None
-                time.sleep(0.02)
+            wait_until((tmp_path / "pid").exists, "nginx to listen")
             yield f"https://{address}"
         finally:
             nginx.kill()
