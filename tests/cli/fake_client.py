@@ -93,8 +93,11 @@ class FakeClient:
         if path not in self.nodes:
             raise NoNodeError(f"{path} does not exist")
 
-    async def get(self, path: str, *, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Node:
+    async def get(
+        self, path: str, *, revision: int | None = None, level: ReadLevel = ReadLevel.LINEARIZABLE
+    ) -> Node:
         """As the client's."""
+        assert revision is None, "the fake keeps no history"
         self.levels.append(level)
         self._need(path)
         return Node(path, self.nodes[path][0], self._stat(path), 9)

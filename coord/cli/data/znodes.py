@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -22,7 +22,7 @@ from coord.cli.common.arguments import (
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
 from coord.cli.data import reading
-from coord.cli.data.revert.undo import revert_line
+from coord.cli.data.revert.undo import command_line
 from coord.model.errors import CoordError, NoNodeError, NotEmptyError
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
@@ -63,13 +63,14 @@ def get_command(
 
     A pipe or file gets it byte for byte. On a terminal, control characters are escaped.
     """
-    earlier: dict[str, Any] = {} if revision is None else {"revision": revision}
-    node = reading.call(target, level, lambda client: client.get(path, level=level, **earlier))
+    node = reading.call(
+        target, level, lambda client: client.get(path, revision=revision, level=level)
+    )
     if target.as_json:
         output.json_line(
             {
                 "path": path,
-                **({"revision": node.revision} if earlier else {}),
+                **({"revision": node.revision} if revision else {}),
                 **output.data_fields("value", node.data),
                 "stat": output.stat_fields(node.stat),
             }
@@ -238,7 +239,9 @@ def delete_command(target: Target, path: str, version: int, recursive: bool, for
     async def delete(client: Client) -> bool:
         nonlocal undo, deleter
         if recursive:
-            undo = revert_line(target.hosts, path, await client.sync(path), recursive=True)
+            # A full revert would also delete whatever is created after this delete.
+            words = [path, "--to", str(await client.sync(path)), "--only-missing"]
+            undo = command_line(target.hosts, words, recursive=True)
             deleter = _CountingDeleter(client, progress)
         try:
             if deleter:

@@ -417,6 +417,16 @@ def test_a_recursive_delete_prints_the_command_that_undoes_it(world):
     assert world.run("delete", "-rf", "/app").output == ""
 
 
+def test_undoing_a_recursive_delete_keeps_later_writes(world):
+    """The printed command deleted a job that was queued after the mistake."""
+    world.make(app_db=b"1", app_jobs_old=b"2")
+    before, done = world.tree(), world.run("delete", "-r", "/app")
+    world.make(app_jobs_new=b"3")
+    later = world.tree()
+    world.run(*shlex.split(done.stderr.partition("run: coord")[2]), "--yes")
+    assert world.tree() == before | later
+
+
 def test_a_target_within_a_recursive_delete_names_the_revision_before_it(world, monkeypatch):
     """Writes elsewhere do not end the search, and another session's delete is not included."""
     monkeypatch.setattr(subtree_history, "SCANNED_MAX", 4)

@@ -8,11 +8,6 @@ import click
 from click.core import ParameterSource
 
 
-def revert_line(hosts: str, path: str, revision: int, *, recursive: bool) -> str:
-    """The command that goes back to ``revision``."""
-    return command_line(hosts, [path, "--to", str(revision)], recursive=recursive)
-
-
 def command_line(hosts: str, arguments: list[str], *, recursive: bool) -> str:
     """It includes ``hosts`` only if the running command was given --hosts."""
     words = ["coord", "revert", *arguments, *["--recursive"] * recursive]
