@@ -83,9 +83,12 @@ def plan_revert(
                 item = _allowed_item(path, past, only_missing)
                 if item is not None:
                     items[path] = item._replace(note=item.note or "missing parent")
+    transient = yield from _transient_containers(past, root)
     paths = yield from sorted_in_steps(list(items))
     for path in paths:
         yield
+        if items[path].action == "create" and path in transient:
+            items[path] = items[path]._replace(action="skip", note="held only ephemeral znodes")
         parent = past.znodes.get(parent_of(path))
         if items[path].action == "create" and parent and not _can_be_parent(path, parent, items):
             items[path] = items[path]._replace(action="skip", note="its parent is not restored")
@@ -99,7 +102,7 @@ def plan_revert(
         plan.items.append(item)
         plan.jobs += item.action == "create" and _is_job(path)
     if counters:
-        plan.counters = yield from _counters(past, items)
+        plan.counters = yield from _counters(past, items, transient)
     if only_missing:
         needed = yield from _needing_counters(past, items)
         plan.counters = {path: by for path, by in plan.counters.items() if path in needed}
@@ -164,6 +167,24 @@ def _protection(path: str, state: State | None) -> str:
     data = state.data or b""
     is_lock = is_lock_mark(data) or (state.ttl_ms == LOCK_PATH_TTL_MS and not data)
     return "lock or election" if is_lock or data == MARKS["election"] else ""
+
+
+def _transient_containers(past: Past, root: str) -> Steps[set[str]]:
+    """The containers below ``root`` that had no value and existed only for ephemeral znodes, like
+    the paths of Curator's locks. They come and go all the time, so writing to one would conflict.
+    """
+    found = set()
+    all_transient: dict[str, bool] = {}
+    for path in reversed((yield from sorted_in_steps(list(past.znodes)))):
+        yield
+        then, parent = past.znodes[path].then, parent_of(path)
+        if then is None or len(path) <= len(root):
+            continue
+        if then.mode is CreateMode.CONTAINER and then.data == b"" and all_transient.get(path):
+            found.add(path)
+        is_transient = then.mode.is_ephemeral or path in found
+        all_transient[parent] = is_transient and all_transient.get(parent, True)
+    return found
 
 
 def _is_job(path: str) -> bool:
@@ -280,7 +301,7 @@ def _check_writable(item: Item) -> None:
             )
 
 
-def _counters(past: Past, items: dict[str, Item]) -> Steps[dict[str, int]]:
+def _counters(past: Past, items: dict[str, Item], transient: set[str]) -> Steps[dict[str, int]]:
     """A recreated znode numbers its sequential children from 0 again."""
     created = yield from _per_parent(items, *_CREATING)
     deleted = yield from _per_parent(items, "delete")
@@ -290,6 +311,8 @@ def _counters(past: Past, items: dict[str, Item]) -> Steps[dict[str, int]]:
         action = items[path].action if path in items else None
         state = znode.then if action in _CREATING else znode.now
         if state is None or action == "delete" or _protection(path, state):
+            continue
+        if path in transient and state.mode is CreateMode.CONTAINER:
             continue
         current = znode.now.stat.children_created if znode.now else 0
         kept, children = (0, 0) if action in _CREATING else (current, state.stat.num_children)

@@ -365,3 +365,33 @@ def test_the_commands_of_the_manual(site):
     assert (
         site.client.get("/prod/app/db").data == site.client.get("/app-old/db").data == b"host=prod"
     )
+
+
+@pytest.mark.parametrize("flags", [(), ("--only-missing",)])
+@pytest.mark.parametrize("source", ["--from", "--to"])
+def test_containers_of_busy_locks_do_not_stop_a_restore(site, monkeypatch, source, flags):
+    """Curator's lock paths come and go with their contenders. Recreating one, or advancing its
+    counter, ended in a conflict whenever that happened during the prompt."""
+
+    def contend(*containers):
+        for path in containers:
+            site.client.create(path, mode=CreateMode.CONTAINER)
+        site.client.create(f"{path}/lock-", mode=CreateMode.EPHEMERAL_SEQUENTIAL)
+
+    def during_prompt(_question):
+        contend("/app/locks", "/app/locks/a")
+        site.client.delete("/app/b", recursive=True)
+
+    site.make(app=b"")
+    contend("/app/locks", "/app/locks/a")
+    contend("/app/b")
+    contend("/app/mixed")
+    site.client.create("/app/b/lock-", mode=CreateMode.EPHEMERAL_SEQUENTIAL)
+    revision = site.make(app_mixed_config=b"1")
+    target = site.save() if source == "--from" else revision
+    site.client.delete("/app", recursive=True)
+    site.make(app=b"")
+    contend("/app/b")
+    monkeypatch.setattr(command, "confirm", during_prompt)
+    site.run("revert", "/app", source, target, "-r", *flags)
+    assert site.client.get("/app/mixed/config").data == b"1"
