@@ -14,7 +14,8 @@ from cryptography import x509
 from coord.model.errors import ConfigError
 from coord.model.user_input import decode_text
 from coord.store.datadir.files import REVOKED_FILE
-from coord.store.engine.lmdb_kv import sync_directory, sync_file
+from coord.store.engine.durability import sync_directory
+from coord.store.engine.lmdb_kv import sync_file
 from coord.tls import revocation
 from coord.tls.certificates import MALFORMED
 from coord.tls.files import CA_FILE, CRL_FILE, read_file

@@ -13,8 +13,8 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.steps import to_end
+from coord.model.unpacking import Unpacking
 from coord.node.admin import search
-from coord.node.admin.unpacking import Unpacking
 from coord.node.gateway.auth.identity import digest_of
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put

@@ -19,7 +19,7 @@ from coord.migrate.scan import Scope
 from coord.migrate.snapshots import write_snapshot
 from coord.migrate.staging import Staging, staged
 from coord.model.errors import CoordError, ForeignDataError, StorageError
-from coord.store.engine.lmdb_kv import sync_directory
+from coord.store.engine.durability import sync_directory
 
 
 @click.command("export")

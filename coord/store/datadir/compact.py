@@ -26,7 +26,8 @@ from coord.store.datadir.lock import DirectoryLock
 from coord.store.datadir.open import LOG, open_member_store
 from coord.store.datadir.verify_files import verify_log_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
-from coord.store.engine.lmdb_kv import DATA_FILE, open_reader, sync_directory, sync_file
+from coord.store.engine.durability import sync_directory
+from coord.store.engine.lmdb_kv import DATA_FILE, open_reader, sync_file
 from coord.store.engine.worker import InlineWorker
 from coord.store.log.commit_floor import FLOOR_FILE
 from coord.store.log.raft_log import LogWrite, RaftLog

@@ -22,14 +22,13 @@ from typing import Final
 from coord.model.errors import CoordError, CorruptionError, StorageError
 from coord.raft.types import SnapshotMeta
 from coord.store.datadir import modes
-from coord.store.engine.durability import release_gradually, sync_all
+from coord.store.engine.durability import release_gradually, sync_all, sync_directory
 from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.lmdb_kv import (
     DATA_FILE,
     LmdbEnvironment,
     create_environment,
     open_environment,
-    sync_directory,
     sync_file,
 )
 from coord.store.recovery.clean_shutdown import FileIdentity

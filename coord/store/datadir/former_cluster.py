@@ -9,8 +9,7 @@ from typing import Final
 
 from coord.model.errors import StorageError
 from coord.raft.types import NodeId
-from coord.store.engine.durability import sync_all
-from coord.store.engine.lmdb_kv import sync_directory
+from coord.store.engine.durability import sync_all, sync_directory
 
 FILE_NAME: Final = "former-cluster.json"
 

@@ -26,13 +26,10 @@ from coord.store.datadir.files import (
 from coord.store.datadir.lock import DirectoryLock
 from coord.store.datadir.verify_files import verify_log_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.durability import sync_directory
 from coord.store.engine.file_system import require_local
 from coord.store.engine.kv import Environment
-from coord.store.engine.lmdb_kv import (
-    create_environment,
-    environment_exists,
-    sync_directory,
-)
+from coord.store.engine.lmdb_kv import create_environment, environment_exists
 from coord.store.engine.worker import ThreadWorker
 from coord.store.log.log_records import Identity
 from coord.store.log.raft_log import RaftLog, format_records

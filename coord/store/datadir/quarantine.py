@@ -26,7 +26,8 @@ from coord.store.datadir.lock import LOCK_FILE
 from coord.store.datadir.open import LOG
 from coord.store.datadir.verify_files import verify_environment_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
-from coord.store.engine.lmdb_kv import open_reader, sync_directory
+from coord.store.engine.durability import sync_directory
+from coord.store.engine.lmdb_kv import open_reader
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 from coord.store.recovery.clean_shutdown import read_boot_id, why_unsafe

@@ -52,13 +52,13 @@ from coord.store.datadir.open import INCARNATION_BYTES, LOG, tree_map_bytes
 from coord.store.datadir.restore_revision import start_revision
 from coord.store.datadir.verify_files import verify_log_in_child
 from coord.store.datadir.verify_snapshot import verify_in_child
+from coord.store.engine.durability import sync_directory
 from coord.store.engine.lmdb_kv import (
     DATA_FILE,
     LmdbEnvironment,
     create_environment,
     environment_exists,
     open_environment,
-    sync_directory,
     sync_file,
 )
 from coord.store.log.log_records import CLUSTER as LOG_CLUSTER

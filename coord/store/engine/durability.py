@@ -42,6 +42,15 @@ def sync_all(fd: int) -> None:
     os.fsync(fd)
 
 
+def sync_directory(directory: Path) -> None:
+    """Make a directory's entries durable. Until then, a power loss can undo a rename."""
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        sync_all(fd)
+    finally:
+        os.close(fd)
+
+
 def sync_data(fd: int) -> None:
     """Like ``sync_all``, but may skip metadata that reading does not need. Raises OSError."""
     getattr(os, "fdatasync", sync_all)(fd)

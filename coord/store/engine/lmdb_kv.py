@@ -27,7 +27,7 @@ import lmdb
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import MIB
-from coord.store.engine.durability import sync_all
+from coord.store.engine.durability import sync_all, sync_directory
 from coord.store.engine.freeze_guard import FreezeGuard
 from coord.store.engine.kv import ReadTxn, Table, WriteTxn
 from coord.store.engine.worker import outcome_of
@@ -357,15 +357,6 @@ class LmdbEnvironment:
         self._tables.clear()
         self.guard.close()
         self._env.close()
-
-
-def sync_directory(directory: Path) -> None:
-    """Make a directory's entries durable. Until then, a power loss can undo a rename."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync_all(fd)
-    finally:
-        os.close(fd)
 
 
 def sync_file(file: Path) -> None:

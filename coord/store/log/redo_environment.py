@@ -27,10 +27,10 @@ import msgpack
 from coord.model.decoding import checked_fields, unpack
 from coord.model.errors import CorruptionError, StorageError
 from coord.model.limits import KIB, MIB, REDO_HALF_BYTES
-from coord.store.engine.durability import drop_cache
+from coord.store.engine.durability import drop_cache, sync_directory
 from coord.store.engine.kv import Environment, ReadTxn, Table, WriteTxn
 from coord.store.engine.layers import Layer
-from coord.store.engine.lmdb_kv import open_environment, open_reader, sync_directory
+from coord.store.engine.lmdb_kv import open_environment, open_reader
 from coord.store.log.commit_floor import CommitFloor
 from coord.store.log.log_records import check_record, seal
 from coord.store.log.redo_file import REDO_FILE, RedoFile

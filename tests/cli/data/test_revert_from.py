@@ -285,6 +285,7 @@ def test_a_short_history_names_a_command_that_works(site, monkeypatch):
     site.client.delete("/app/a")
     floor = site.make(app_b=b"")
     monkeypatch.setattr(reader, "floor_of", lambda _block: floor)
+    assert "--dry-run" in site.revert("/app", moment, "--dry-run", code=exits.REFUSED).stderr
     error = site.revert("/app", moment, "-r", "--only-missing", code=exits.REFUSED).stderr
     site.run(*error.split("run: coord")[1].replace("BACKUP_DIRECTORY", "backups").split(), "-y")
     assert set(site.tree()) == {"/app", "/app/a", "/app/b"}
@@ -395,3 +396,32 @@ def test_containers_of_busy_locks_do_not_stop_a_restore(site, monkeypatch, sourc
     monkeypatch.setattr(command, "confirm", during_prompt)
     site.run("revert", "/app", source, target, "-r", *flags)
     assert site.client.get("/app/mixed/config").data == b"1"
+
+
+def test_an_export_needs_no_server_extra(site):
+    """Copying from staging to production is done from a workstation."""
+    site.make(app=b"1")
+    program = "import runpy, sys; sys.modules.update(lmdb=None, aiohttp=None)"
+    program += "; runpy.run_module('coord', run_name='__main__')"
+    words = ["export", "/app", "--file", "app.export", "--hosts", site.hosts]
+    subprocess.run([sys.executable, "-c", program, *words], check=True)
+    site.restore("app.export", "--from-path", "/app", path="/copy")
+    assert site.client.get("/copy").data == b"1"
+
+
+@pytest.mark.parametrize(
+    ("current", "shown"),
+    [
+        (gzip.compress(b"staging", mtime=0), ["gzip -> gzip", "-staging", "+prod"]),
+        (b"staging", ["plain -> gzip", "-staging", "+prod"]),
+        (gzip.compress(b"prod", mtime=1), ["only the gzip compression differs"]),
+        (gzip.compress(b"prod", mtime=0)[:-1], ["binary"]),
+    ],
+    ids=["changed", "plain", "recompressed", "truncated"],
+)
+def test_gzip_values_are_compared_unpacked(site, current, shown):
+    """A truncated value is never called equal to the whole."""
+    revision = site.make(app=gzip.compress(b"prod", mtime=0))
+    site.client.set("/app", current)
+    printed = site.run("revert", "/app", "--to", revision, "--dry-run").stdout
+    assert all(it in printed for it in shown), printed

@@ -134,6 +134,7 @@ def revert_command(
     """
     chroot = parse_connect_string(target.hosts).chroot or ""
     flags = ("--only-missing",) * only_missing + ("--skip-counters",) * skip_counters
+    flags += ("--dry-run",) * dry_run
     scope = Scope(target, path, chroot, recursive, flags, Progress())
     source = _read_source(scope, moment, spans, file, from_path)
     with scope.progress.timing("comparing"):

@@ -12,6 +12,8 @@ import click
 from coord.cli.common import output
 from coord.cli.data import acl_syntax
 from coord.model.acl import OPEN, Acl
+from coord.model.limits import MIB
+from coord.model.unpacking import GZIP_MAGIC, Unpacking
 from coord.model.znode import CreateMode
 from coord.revert.past import State
 from coord.revert.plan import Item, Plan, value_changed
@@ -91,7 +93,7 @@ def _details(item: Item) -> Iterator[str]:
         if item.znode.acl_changed:
             yield "ACL"
     elif state := then or now:
-        text = _text(state)
+        text = _text(state.data)
         yield f'{_size(state)}: "{output.shown(state.data, 40)}"' if text else _size(state)
         if state.mode is not CreateMode.PERSISTENT:
             yield _type(state)
@@ -107,7 +109,14 @@ def _differences(item: Item) -> Iterator[str]:
         yield from (f"-ACL {_acl(now.acl, then.acl)}", f"+ACL {_acl(then.acl, now.acl)}")
     if not value_changed(then, now):
         return
-    old, new = _text(now), _text(then)
+    current, target = _content(now.data), _content(then.data)
+    if (current, target) != (now.data, then.data):
+        if current == target:
+            yield "(the same content; only the gzip compression differs)"
+            return
+        forms = (current != now.data, target != then.data)
+        yield f"({' -> '.join('gzip' if it else 'plain' for it in forms)}, compared unpacked)"
+    old, new = _text(current), _text(target)
     if old is None or new is None:
         yield "(binary or very large value)"
         return
@@ -130,11 +139,20 @@ def _shortened(lines: list[str]) -> list[str]:
     return kept if kept == lines else [*kept, "(shortened; --dry-run shows the whole difference)"]
 
 
-def _text(state: State) -> str | None:
-    if state.data is None or b"\0" in state.data:
+def _content(data: bytes | None) -> bytes | None:
+    """The whole content of a gzip value, or else the stored bytes."""
+    if data is None or not data.startswith(GZIP_MAGIC):
+        return data
+    chunks = Unpacking(data, MIB)
+    content = b"".join(chunks)
+    return content if chunks.is_complete else data
+
+
+def _text(data: bytes | None) -> str | None:
+    if data is None or b"\0" in data:
         return None
     try:
-        return state.data.decode()
+        return data.decode()
     except UnicodeDecodeError:
         return None
 
