@@ -28,7 +28,7 @@ def test_every_way_out_of_a_dialog_asks(tab, client):
         lambda: press(dialog, "Cancel"),
         lambda: page.evaluate("location.reload()"),
     ]
-    for opener in ("Edit", "Create", "Edit ACL", "Delete"):
+    for opener in ("Edit", "Create", "Edit ACL", "Copy"):
         press(page, opener)
         if opener == "Edit ACL":
             press(dialog, "Add entry")
@@ -42,6 +42,11 @@ def test_every_way_out_of_a_dialog_asks(tab, client):
         page.once("dialog", lambda question: question.accept())
         page.keyboard.press("Escape")
         page.locator("dialog").wait_for(state="detached")
+    # A typed confirmation is not worth a question, which Playwright would answer with "no".
+    press(page, "Delete")
+    dialog.get_by_role("textbox").fill("typed")
+    page.keyboard.press("Escape")
+    page.locator("dialog").wait_for(state="detached")
 
 
 def test_an_edit_outlives_the_login(chromium, tmp_path):
