@@ -28,6 +28,7 @@ SECTIONS: Final[dict[str, dict[str, Entry]]] = {
     "Servers": {
         "dev": Entry("dev.command", "dev_command", "Run a local cluster for development."),
         "serve": Entry("server.serve", "serve_command", "Run one server."),
+        "pod": Entry("pod.command", "pod_group", "Run in a pod of the Helm chart."),
         "config": Entry("server.config", "config_group", "Show server settings and their sources."),
     },
     "Znodes": {

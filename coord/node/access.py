@@ -105,6 +105,11 @@ class NodeAccess:
         """The servers of the current Raft configuration."""
         return self._node.raft.membership.members
 
+    def listed_ids(self) -> list[int]:
+        """The members' ids, with those of leaving voters that a joint configuration still needs."""
+        membership = self._node.raft.membership
+        return sorted({int(it.id) for it in (*membership.members, *membership.outgoing)})
+
     def waiting_to_join(self) -> Sequence[Member]:
         """The connected servers that could be added to the membership."""
         return self._node.membership_manager.candidates

@@ -72,7 +72,7 @@ class Join:
 
 Decision = Wait | NewCluster | Join
 
-_JOIN_ONLY: Final = Wait("cluster.join is set: waiting for a server of an existing cluster")
+JOIN_ONLY: Final = Wait("cluster.join is set: waiting for a server of an existing cluster")
 _OBSERVER: Final = Wait("cluster.observer is set: waiting for a server of an existing cluster")
 
 
@@ -245,7 +245,7 @@ class Bootstrapper:
         discovering: bool = False,
         introduce: Callable[[Hello], None] = lambda _hello: None,
     ) -> None:
-        self._veto = _OBSERVER if own.observer else _JOIN_ONLY if join_only else None
+        self._veto = _OBSERVER if own.observer else JOIN_ONLY if join_only else None
         self._discovering = discovering
         self._introduce = introduce
         self._shown = own

@@ -228,6 +228,12 @@ def cluster_in_refusal(reason: str) -> str:
     return found[1] if found else ""
 
 
+def is_exclusion(reason: str) -> bool:
+    """Whether a peer has refused this server because its data directory is not a member's."""
+    is_former = re.match(r"server \d+ (was replaced:|is not a member of this cluster)", reason)
+    return bool(is_former or cluster_in_refusal(reason))
+
+
 def _misfit(own: Hello, hello: Hello) -> str:
     """The reason why the two servers are incompatible under any membership, or "" if none."""
     if hello.protocol < own.protocol_min or own.protocol < hello.protocol_min:

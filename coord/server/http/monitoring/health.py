@@ -48,6 +48,7 @@ def report(node: NodeAccess) -> dict[str, Any]:
         "voters": len(voters),
         "node": int(node.id),
         "votes": node.id in voters,
+        "members": node.listed_ids(),
         "reaches": [int(it) for it in node.reached() if it in voters],
         "silent": [int(it.id) for it in node.followers() if not it.recently_active],
         "lag_limit_ms": node.condition().lag.limit_ms,

@@ -1,0 +1,1 @@
+"""``coord pod``: what the pods of the Helm chart run."""

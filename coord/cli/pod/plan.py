@@ -1,0 +1,179 @@
+"""Decides how the membership follows a StatefulSet's replicas. No I/O.
+
+Pod N runs server N + 1, so the wanted voters are 1 to ``replicas``. Only the leader's pod changes
+the membership, and it derives each step from what it observes now. There is therefore no progress
+to save, and pods that have read different sizes cannot undo each other's work.
+
+Other servers are judged by their /readyz, which needs no login.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import combinations
+from typing import Any, Literal, NamedTuple
+
+from coord.model.status_views import NodeView
+from coord.model.text import servers_listed
+from coord.node.peers.roster import is_exclusion
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """A server's /readyz. The defaults stand for one that does not answer."""
+
+    ready: bool = False
+    reaches: frozenset[int] = frozenset()
+    silent: frozenset[int] = frozenset()
+    members: frozenset[int] = frozenset()
+    lag_limit_ms: int = 0
+    problem: str = ""
+    """What its first failed check says."""
+
+    @classmethod
+    def of(cls, body: Mapping[str, Any]) -> Probe:
+        """Up to 0.4.0, a server reports too little to be counted on, so it is never ready."""
+        return cls(
+            bool(body.get("ready")) and "members" in body,
+            frozenset(body.get("reaches", ())),
+            frozenset(body.get("silent", ())),
+            frozenset(body.get("members", ())),
+            body.get("lag_limit_ms", 0),
+            next((it["says"] for it in body.get("checks", ()) if not it["ok"]), ""),
+        )
+
+
+class Step(NamedTuple):
+    """One request to the leader. Raft promotes an added server once it has caught up."""
+
+    action: Literal["add", "promote", "transfer", "remove"]
+    server: int
+
+
+class Blocked(NamedTuple):
+    """Why the membership cannot get closer to the wanted size now."""
+
+    reason: str
+
+
+class Verdict(StrEnum):
+    """What a pod tells its preStop hook. The chart depends on these words."""
+
+    STOP = "stop"
+    STAY = "stay"
+    RESTART = "restart"
+    """The pod will come back, so it may stop once the quorum can do without it."""
+    UNKNOWN = "unknown"
+    """The size cannot be read, so no deleted pod is certain to come back."""
+
+
+def next_step(
+    own: NodeView, replicas: int, pods: Collection[int], probes: Mapping[int, Probe]
+) -> Step | Blocked | None:
+    """What the pod of server ``own`` does next, or None if it has nothing to do.
+
+    ``pods`` are the members that belong to the StatefulSet. Others, such as an observer at another
+    site, are left alone.
+    """
+    if not replicas:
+        return None
+    if not own.leader:
+        return _stranded(own, replicas, pods)
+    if own.leader != own.id:
+        return None
+    if own.is_joint:
+        return Blocked("the previous change has not committed yet")
+    growing = _grow(own, replicas, pods, probes)
+    if isinstance(growing, Step):
+        return growing
+    return _shrink(own, {it for it in pods if it > replicas}, probes) or growing
+
+
+def _stranded(own: NodeView, replicas: int, pods: Collection[int]) -> Blocked | None:
+    """Explain a quorum that was lost because pods went away while they were still voters."""
+    voters = [it for it in own.members if it.voter]
+    gone = [it.id for it in voters if it.id in pods and it.id > replicas and not it.reachable]
+    is_needed = own.is_joint or (gone and 2 * sum(it.reachable for it in voters) <= len(voters))
+    if own.id > replicas or not is_needed:
+        return None
+    # The status of a joint configuration does not list the voter that is leaving.
+    size = f"to {max(gone) | 1}" if gone else "to its previous value"
+    return Blocked(
+        f"there is no quorum, and some voters have no pod. If this lasts, set replicas back {size},"
+        " wait until the pods are ready, and then lower it again"
+    )
+
+
+def _grow(
+    own: NodeView, replicas: int, pods: Collection[int], probes: Mapping[int, Probe]
+) -> Step | Blocked | None:
+    voters = {it.id for it in own.members if it.voter}
+    learners = [it for it in own.members if not it.voter and it.id in pods and it.id <= replicas]
+    for it in learners:
+        is_ready = it.observer and probes.get(it.id, Probe()).ready
+        if is_ready and _has_ready_majority(voters, probes):
+            return Step("promote", it.id)
+    missing = sorted(set(range(1, replicas + 1)) - {it.id for it in own.members})
+    if behind := [it.id for it in learners if it.reachable]:
+        return Blocked(f"waiting for {servers_listed(behind)} to catch up")
+    if waiting := [it for it in missing if it in own.candidates]:
+        return Step("add", waiting[0])
+    if absent := sorted([*missing, *(it.id for it in learners)]):
+        return Blocked(f"waiting for {servers_listed(absent)} to connect")
+    return None
+
+
+def _shrink(own: NodeView, surplus: set[int], probes: Mapping[int, Probe]) -> Step | Blocked | None:
+    if not surplus:
+        return None
+    voters = {it.id for it in own.members if it.voter}
+    if learners := surplus - voters:
+        return Step("remove", max(learners))
+    staying = voters - surplus
+    if not _has_ready_majority(staying, probes):
+        return Blocked("waiting until a majority of the servers that stay is ready")
+    if own.id in surplus:
+        return Step("transfer", min(_ready_group(staying, probes)))
+    # Removing a voter that is down makes the quorum safer, so those go first.
+    ready = _ready_group(voters, probes)
+    server = max(surplus - ready or surplus)
+    if _has_ready_majority(voters - {server}, probes):
+        return Step("remove", server)
+    return Blocked(f"waiting until a majority is ready without server {server}")
+
+
+def _has_ready_majority(voters: set[int], probes: Mapping[int, Probe]) -> bool:
+    return 2 * len(_ready_group(voters, probes)) > len(voters)
+
+
+def _ready_group(voters: set[int], probes: Mapping[int, Probe]) -> set[int]:
+    """The largest group of ready voters that reach each other, and so could elect a leader. The
+    chart's preStop hook has the same rule, because it must also work with older images."""
+    silent = {server for it in probes.values() for server in it.silent}
+    ready = sorted(it for it in voters - silent if probes.get(it, Probe()).ready)
+    groups = (set(it) for size in range(len(ready), 0, -1) for it in combinations(ready, size))
+    return next((g for g in groups if all(g <= {it, *probes[it].reaches} for it in g)), set())
+
+
+def verdict(server: int, own: NodeView, replicas: int, staying: Collection[Probe]) -> Verdict:
+    """Whether the deleted pod of ``server`` may stop, given the servers 1 to ``replicas``.
+
+    A surplus pod never comes back. It stays until it has been removed, even while there is no
+    quorum, because the next quorum may need it.
+    """
+    if not replicas or own.role == "waiting":
+        return Verdict.STOP
+    is_listed = any(server in it.members for it in staying if it.ready)
+    is_known = any(it.ready for it in staying) or (own.is_up and not own.members)
+    if is_known and not is_listed and not own.leader:
+        return Verdict.STOP
+    return Verdict.RESTART if server <= replicas else Verdict.STAY
+
+
+def exclusions(own: NodeView) -> dict[int, str]:
+    """The peers that will never accept this server's data directory, each with its reason."""
+    if own.leader or own.role == "waiting":
+        return {}
+    return {it.target: it.error for it in own.link_faults if is_exclusion(it.error)}

@@ -1,0 +1,193 @@
+"""Observes a pod's server and its StatefulSet, and does what ``plan`` and ``founding`` decide.
+
+The server always starts at once, with ``--join``. It therefore needs the Kubernetes API neither to
+serve its data nor to join a cluster, but only for the permission to create one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from dataclasses import replace
+from typing import Final
+
+from coord.cli.pod import founding, loading, plan, volume
+from coord.cli.pod.kubernetes import ApiError, Kubernetes
+from coord.cli.pod.plan import Blocked, Probe, Step, Verdict
+from coord.cli.pod.server import Server
+from coord.model.errors import CoordError
+from coord.model.status_views import NodeView
+from coord.node.peers.bootstrap import JOIN_ONLY
+
+_IDLE_S: Final = 2.0
+_BUSY_S: Final = 0.25
+"""Less than an election timeout, for which a leader reports a silent follower."""
+_RETRY_S: Final = 10.0
+_REPEAT_S: Final = 60.0
+_MANUAL_REMOVAL_S: Final = 600.0
+"""How long a server that was removed while it ran stays out. An operator who removes it by hand
+gets this long to lower the replicas."""
+
+log = logging.getLogger(__name__)
+
+
+class Reconciler:
+    """Everything that it remembers may be lost at any time."""
+
+    def __init__(self, server: Server, api: Kubernetes, offered_at: str) -> None:
+        self._server = server
+        self._api = api
+        self._offered_at = offered_at
+        self._id = server.config.node.id
+        self._ready_since_s: dict[int, float] = {}
+        self._led_s = self._recorded_s = -math.inf
+        self._said_s: dict[tuple[str, str], float] = {}
+        self._replicas: int | None = None
+        """The size that the last verdict was based on."""
+
+    async def run(self) -> None:
+        """Reconcile until cancelled. No failure here may stop a server that holds data."""
+        await asyncio.to_thread(volume.clear_staging, self._server.config.node.dir)
+        while True:
+            pause_s = _IDLE_S
+            try:
+                pause_s = await self._round()
+            except ApiError as error:
+                self._say("cannot create or resize a cluster without the Kubernetes API", error)
+            except (CoordError, OSError) as error:
+                self._say("cannot prepare the volume yet", error)
+                pause_s = _RETRY_S
+            except Exception:
+                log.exception("cannot reconcile the membership")
+                pause_s = _RETRY_S
+            if pause_s > _BUSY_S:
+                self._ready_since_s.clear()
+            await asyncio.sleep(pause_s)
+
+    async def _round(self) -> float:
+        """Take at most one step, and return the pause before the next."""
+        own = await self._server.status()
+        if not own.is_up:
+            return _BUSY_S
+        if own.role == "waiting":
+            if own.waiting == JOIN_ONLY.reason or self._server.founders:
+                await self._create()
+            return _IDLE_S
+        if own.leader:
+            self._led_s = time.monotonic()
+        if exclusions := plan.exclusions(own):
+            return await self._rejoin(own, exclusions)
+        if own.leader == own.id:
+            await self._record(own.cluster)
+        return await self._resize(own) if own.leader in (0, own.id) else _IDLE_S
+
+    async def _create(self) -> None:
+        api, server = self._api, self._server
+        replicas, declared = await api.replicas(), await api.declared()
+        probes = await server.probes(range(2, replicas + 1))
+        decision = founding.decide(self._id, replicas, await api.recorded(), declared, probes)
+        founders = decision.size if isinstance(decision, founding.Found) else 0
+        if founders != server.founders:
+            log.info("restarting the server to %s a cluster", "create" if founders else "join")
+            async with server.stopped(founders):
+                return
+        if isinstance(decision, Blocked):
+            self._say("not creating a cluster", decision.reason)
+        elif isinstance(decision, founding.Declared):
+            if declared.backup:
+                await api.scale_offer(1)
+            await loading.load(server, declared, replicas, self._offered_at)
+
+    async def _record(self, cluster: str) -> None:
+        """This is repeated, because replacing the chart's objects erases the record."""
+        if not cluster or time.monotonic() - self._recorded_s < _REPEAT_S:
+            return
+        try:
+            if await self._api.recorded() != cluster:
+                await self._api.record(cluster)
+                log.info("recorded the cluster", extra={"cluster": cluster})
+            if (await self._api.declared()).backup:
+                await self._api.scale_offer(0)
+            self._recorded_s = time.monotonic()
+        except ApiError as error:
+            self._say("cannot record that the cluster exists", error)
+
+    async def _resize(self, own: NodeView) -> float:
+        pods = {it.id for it in own.members if it.peer == self._server.member(it.id).peer}
+        replicas = await self._api.replicas()
+        step = plan.next_step(own, replicas, pods, {})
+        if step is None:
+            return _IDLE_S
+        if own.leader:
+            probes = await self._steady(pods)
+            # Probes can take seconds, in which the leader or the wanted size may have changed.
+            own = await self._server.status()
+            pods &= {it.id for it in own.members}
+            step = plan.next_step(own, replicas, pods, probes)
+        if isinstance(step, Blocked):
+            level = logging.INFO if own.leader else logging.WARNING
+            self._say("the membership differs from replicas", step.reason, level)
+        elif isinstance(step, Step) and replicas == await self._api.replicas():
+            if refusal := await self._server.take(step):
+                self._say("the membership differs from replicas", refusal, logging.INFO)
+            else:
+                log.info("scaling", extra={**step._asdict(), "replicas": replicas})
+        return _BUSY_S if own.leader else _IDLE_S
+
+    async def _steady(self, servers: set[int]) -> dict[int, Probe]:
+        """Probes in which a server is ready only if it has been so throughout its lag limit. It
+        stays ready for that long after it has begun to fall behind."""
+        probes, now_s = await self._server.probes(servers), time.monotonic()
+        silent = {server for it in probes.values() for server in it.silent}
+        since_s = self._ready_since_s = {
+            it: self._ready_since_s.get(it, now_s) for it in servers - silent if probes[it].ready
+        }
+        return {
+            server: replace(it, ready=now_s - since_s.get(server, now_s) > it.lag_limit_ms / 1_000)
+            for server, it in probes.items()
+        }
+
+    async def _rejoin(self, own: NodeView, exclusions: dict[int, str]) -> float:
+        """Start afresh if a server that is in a quorum keeps refusing this data directory."""
+        if time.monotonic() - self._led_s < _MANUAL_REMOVAL_S:
+            cause = "it joins again after a restart or ten minutes, unless replicas is lowered"
+            self._say("this server was removed", cause, logging.INFO)
+            return _IDLE_S
+        probes = await self._steady(set(exclusions))
+        if causes := [exclusions[server] for server, it in probes.items() if it.ready]:
+            directory = self._server.config.node.dir
+            async with self._server.stopped():
+                aside = await asyncio.to_thread(volume.set_aside, directory, own.cluster)
+            log.warning("set a former member's data aside", extra={"to": aside, "cause": causes[0]})
+        return _BUSY_S
+
+    async def verdict(self) -> Verdict:
+        """Whether this pod, which has been deleted, may stop."""
+        own = await self._server.status()
+        if own.role == "waiting":
+            return Verdict.STOP
+        try:
+            is_ending = await self._api.is_namespace_deleted()
+            self._replicas = 0 if is_ending else await self._api.replicas()
+        except ApiError as error:
+            self._say("cannot tell whether this pod will come back", error)
+            # An outage does not release a surplus pod, but an uninstall must.
+            is_uninstalled = error.status in (401, 403, 404)
+            if is_uninstalled or self._replicas is None or self._id <= self._replicas:
+                return Verdict.UNKNOWN
+        staying = await self._server.probes(range(1, self._replicas + 1))
+        verdict = plan.verdict(self._id, own, self._replicas, staying.values())
+        if verdict is Verdict.STAY:
+            cause = f"replicas is {self._replicas}"
+            self._say("the pod keeps running until its server is removed", cause, logging.INFO)
+        return verdict
+
+    def _say(self, event: str, cause: object, level: int = logging.WARNING) -> None:
+        """Log a lasting condition now and then, so that it is among the last lines of the log."""
+        now_s = time.monotonic()
+        self._said_s = {it: at_s for it, at_s in self._said_s.items() if now_s - at_s < _REPEAT_S}
+        if (event, str(cause)) not in self._said_s:
+            self._said_s[event, str(cause)] = now_s
+            log.log(level, event, extra={"cause": str(cause)})

@@ -1,0 +1,111 @@
+"""A pod's ``coord serve`` process, and the addresses of the other pods' servers."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Final
+
+from coord.cli.common import ask, exits
+from coord.cli.pod.connections import probe
+from coord.cli.pod.plan import Probe, Step
+from coord.config import Config
+from coord.config.parsers import InitialMember
+from coord.model import requests
+from coord.model.status_views import NodeView
+from coord_client.hosts import SOCKET_PREFIX
+
+COORD: Final = (sys.executable, "-m", "coord")
+_TIMEOUT_S: Final = 5.0
+
+
+class Server:
+    """Runs the server as a child process, and is its operator through the local socket."""
+
+    def __init__(self, config: Config, options: Sequence[str]) -> None:
+        self.config = config
+        self.founders = 0
+        """The size of the cluster that the server may bootstrap; 0 if it may only join one."""
+        self._options = options
+        self._socket = SOCKET_PREFIX + config.local.socket
+        self._process: asyncio.subprocess.Process | None = None
+        self._exchange = asyncio.Lock()
+        self._is_ending = False
+
+    async def run(self) -> int:
+        """Run until the server exits, other than for ``stopped``. Returns its exit code."""
+        await self._start()
+        while True:
+            process = self._process
+            assert process is not None
+            code = await process.wait()
+            async with self._exchange:
+                if process is self._process:
+                    return exits.of_returncode(code)
+
+    def end(self) -> None:
+        """Ask the server to stop for good."""
+        self._is_ending = True
+        self._terminate()
+
+    @asynccontextmanager
+    async def stopped(self, founders: int = 0) -> AsyncIterator[None]:
+        """Stop the server for the block, and start it again afterwards."""
+        async with self._exchange:
+            assert self._process is not None
+            self._terminate()
+            await self._process.wait()
+            self.founders = founders
+            try:
+                yield
+            finally:
+                await self._start()
+
+    async def _start(self) -> None:
+        mode = ["--initial", self.initial(self.founders)] if self.founders else ["--join"]
+        self._process = await asyncio.create_subprocess_exec(*COORD, "serve", *self._options, *mode)
+        if self._is_ending:
+            self._terminate()
+
+    def _terminate(self) -> None:
+        if self._process is not None:
+            with suppress(ProcessLookupError):
+                self._process.terminate()
+
+    async def status(self) -> NodeView:
+        return NodeView.of(await ask.answer_of(self._socket, requests.STATUS, _TIMEOUT_S))
+
+    async def take(self, step: Step) -> str:
+        """Request a step. Returns why it failed, or "" if the leader accepted it."""
+        op = requests.MEMBER_CHANGE
+        arguments: dict[str, Any] = {"action": step.action, "id": step.server}
+        if step.action == "transfer":
+            op, arguments = requests.TRANSFER, {"to": step.server}
+        elif step.action == "add":
+            # Unlike an observer, a joining member is not ready before it votes. A rollout that
+            # waits for ready pods therefore waits for the membership too.
+            joining = [[step.server, True]]
+            arguments = {"action": "reconfigure", "joining": joining, "leaving": [], "keep": True}
+        return (await ask.answer_of(self._socket, op, _TIMEOUT_S, arguments)).error
+
+    def member(self, server: int) -> InitialMember:
+        """The addresses of a pod's server. ``cluster.initial`` has only those of the size at which
+        this pod started, and the others differ from the first in their ordinal."""
+        listed = {it.id: it for it in self.config.cluster.initial}
+        first = listed[min(listed)]
+        peer, client, http = (
+            re.sub(r"-0\.", f"-{server - 1}.", it, count=1)
+            for it in (first.peer, first.client, first.http)
+        )
+        return listed.get(server) or InitialMember(server, peer, client, http)
+
+    def initial(self, size: int) -> str:
+        """The value of ``--initial`` for a cluster of this size."""
+        return ",".join(str(self.member(it)) for it in range(1, size + 1))
+
+    async def probes(self, servers: Iterable[int]) -> dict[int, Probe]:
+        asked = {it: asyncio.to_thread(probe, self.member(it).http) for it in servers}
+        return dict(zip(asked, await asyncio.gather(*asked.values()), strict=True))

@@ -1,0 +1,50 @@
+"""Exchanges the data directory on a pod's volume while the server is stopped.
+
+Each change is a rename, so a crash leaves a complete directory or none.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+from coord.model.errors import ForeignDataError
+from coord.store.datadir import modes
+from coord.store.datadir.files import REVOKED_FILE
+from coord.store.datadir.open import LOG
+from coord.store.engine.lmdb_kv import sync_directory
+from coord.store.log.raft_log import RaftLog
+from coord.store.log.redo_environment import open_log_reader
+
+
+def staging_of(directory: Path) -> Path:
+    """Where a replacement for ``directory`` is prepared. No server ever runs there."""
+    return directory.with_name(f"{directory.name}.loading")
+
+
+def clear_staging(directory: Path) -> None:
+    shutil.rmtree(staging_of(directory), ignore_errors=True)
+
+
+def install(filled: Path, directory: Path) -> None:
+    """Put ``filled`` in the place of ``directory``. Raises ForeignDataError if that holds data."""
+    with closing(open_log_reader(directory / LOG, live=False)) as env:
+        if not RaftLog(env).is_empty():
+            raise ForeignDataError(f"{directory}: belongs to a cluster, so it is not replaced")
+    directory.rename(staging_of(directory) / "empty")
+    filled.rename(directory)
+    sync_directory(directory.parent)
+
+
+def set_aside(directory: Path, cluster: str) -> Path:
+    """Rename a former member's directory. It displaces only an older one of the same cluster."""
+    aside = directory.with_name(f"{directory.name}.removed-{cluster[:8]}")
+    if aside.exists():
+        shutil.rmtree(aside)
+    directory.rename(aside)
+    directory.mkdir(modes.DATA_DIRECTORY)
+    if (aside / REVOKED_FILE).exists():
+        shutil.copy(aside / REVOKED_FILE, directory)
+    sync_directory(directory.parent)
+    return aside

@@ -1,0 +1,145 @@
+"""The rules by which pods resize a cluster, stop, and create a cluster."""
+
+import runpy
+from dataclasses import replace
+from pathlib import Path
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from coord.cli.pod import founding
+from coord.cli.pod.founding import Declared, Found
+from coord.cli.pod.plan import Blocked, Probe, Step, Verdict, next_step, verdict
+from coord.model.status_views import MemberView, NodeView
+from coord.node.peers.bootstrap import JOIN_ONLY
+
+HOOK = runpy.run_path(str(Path(__file__).parents[3] / "deploy/helm/coord/files/wait_for_quorum.py"))
+ALL = {1, 2, 3, 4, 5}
+REMOTE = 9
+SERVERS = st.integers(1, 5)
+SIZES = st.sampled_from([0, 1, 3, 5])
+FEW = st.sets(SERVERS, max_size=2)
+ROLES = st.dictionaries(SERVERS, st.sampled_from(["voter"] * 4 + ["joining", "observer"]))
+
+
+class Model:
+    """A cluster that accepts every step. It has an observer outside the StatefulSet."""
+
+    def __init__(self, roles, leader):
+        self.roles, self.leader = roles | {leader: "voter", REMOTE: "observer"}, leader
+        self.down = self.cut = self.silent = frozenset()
+
+    def having(self, role):
+        return {it for it in self.roles if self.roles[it] == role}
+
+    def view(self, server):
+        members = tuple(
+            MemberView(it, role == "voter", "", "", it not in self.down, role == "joining")
+            for it, role in self.roles.items()
+        )
+        waiting = tuple(ALL - self.down - self.roles.keys())
+        return NodeView("", server, leader=self.leader, members=members, candidates=waiting)
+
+    def readyz(self, server):
+        return {
+            "node": server,
+            "ready": server not in self.down | self.having("joining"),
+            "members": list(self.roles),
+            "reaches": [it for it in self.having("voter") if {it, server} != self.cut],
+            "silent": self.silent if server == self.leader else (),
+        }
+
+    def step(self, server, replicas):
+        pods = ALL & self.roles.keys()
+        probes = {it: Probe.of(self.readyz(it)) for it in pods}
+        return next_step(self.view(server), replicas, pods, probes)
+
+    def advance(self, replicas):
+        step = self.step(self.leader, replicas)
+        match step:
+            case Step("remove", server):
+                assert server > replicas > 0
+                assert server != self.leader
+                if self.roles.pop(server) == "voter":
+                    left = [self.readyz(it) for it in self.having("voter")]
+                    assert HOOK["ready_voters"]({}, left) > len(left) // 2
+            case Step("transfer", server):
+                assert server in self.having("voter") - self.down
+                self.leader = server
+            case Step("add", server):
+                assert server <= replicas
+                assert all(it > replicas for it in self.having("joining") - self.down)
+                self.roles[server] = "joining"
+            case Step("promote", server):
+                assert server not in self.down
+                self.roles[server] = "voter"
+            case _:
+                self.roles |= dict.fromkeys(self.having("joining") - self.down, "voter")
+        return step
+
+
+@settings(max_examples=300)
+@given(
+    ROLES | st.just(dict.fromkeys(ALL, "voter")),
+    SERVERS,
+    st.lists(st.tuples(SIZES, SIZES, SERVERS, FEW, FEW, FEW), max_size=12),
+    st.sampled_from([1, 3, 5]),
+)
+def test_scaling_is_safe_under_faults_and_converges_after_them(roles, leader, rounds, wanted):
+    """Each removal leaves a majority by the stop hook's rule, and stale pods do nothing."""
+    model = Model(roles, leader)
+    for replicas, stale, elected, down, cut, silent in rounds:
+        if elected in model.having("voter"):
+            model.leader = elected
+        model.down, model.cut, model.silent = down - {model.leader}, cut, silent - {model.leader}
+        assert all(model.step(it, stale) is None for it in ALL - {model.leader})
+        assert model.step(model.leader, 0) is None
+        model.advance(replicas)
+
+    model.down = model.cut = model.silent = frozenset()
+    assert any(model.advance(wanted) is None for _ in range(20))
+    assert model.roles == dict.fromkeys(range(1, wanted + 1), "voter") | {REMOTE: "observer"}
+
+
+def test_voters_whose_pods_are_gone_are_removed_or_asked_for():
+    """Going from 5 through 0 to 3 leaves a quorum, and going to 1 does not."""
+    model = Model(dict.fromkeys(ALL, "voter"), 1)
+    model.down = {2, 3, 4, 5}
+    assert "back to 5" in next_step(replace(model.view(1), leader=0), 1, ALL, {}).reason
+    model.down = {4, 5}
+    assert [model.advance(3) for _ in range(3)] == [("remove", 5), ("remove", 4), None]
+
+
+@given(SERVERS, SIZES, st.sets(SERVERS), st.sampled_from(["led", "leaderless", "silent"]))
+def test_a_surplus_pod_stays_exactly_until_it_is_removed(server, replicas, down, state):
+    """Also without a quorum, and while its own server does not answer."""
+    model = Model(dict.fromkeys(ALL, "voter"), 1)
+    model.down, staying = down, set(range(1, replicas + 1))
+    own = replace(model.view(server), leader=int(state == "led"))
+    own = NodeView("", error="timeout") if state == "silent" else own
+
+    def told(own):
+        return verdict(server, own, replicas, [Probe.of(model.readyz(it)) for it in staying])
+
+    held = Verdict.RESTART if server in staying else Verdict.STAY
+    assert told(own) == (held if replicas else Verdict.STOP)
+    del model.roles[server]
+    assert not staying - down or told(replace(own, leader=0)) == Verdict.STOP
+
+
+IDS = st.sampled_from(["", "aa", "bb"])
+
+
+@given(SIZES, IDS, st.builds(Declared, replaces=IDS, backup=IDS, zookeeper=IDS), FEW)
+def test_a_cluster_is_created_only_as_declared(replicas, recorded, declared, unknown):
+    """Never in place of a recorded one, never empty despite a source, and from one copy only."""
+    probes = {it: Probe(problem=JOIN_ONLY.reason) for it in ALL - unknown}
+    decided = {it: founding.decide(it, replicas, recorded, declared, probes) for it in ALL}
+    acting = {server: it for server, it in decided.items() if not isinstance(it, Blocked)}
+
+    if not replicas or recorded not in ("", declared.replaces):
+        assert not acting
+    elif declared.backup or declared.zookeeper:
+        assert acting == ({} if any(1 < it <= replicas for it in unknown) else {1: declared})
+    else:
+        assert acting == dict.fromkeys(range(1, replicas + 1), Found(replicas))

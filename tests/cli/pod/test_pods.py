@@ -1,0 +1,202 @@
+"""Real ``coord pod`` processes, with TLS and required logins, against a fake Kubernetes API."""
+
+import json
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from coord.cli.pod import offer, volume
+from coord.cli.pod.connections import probe
+from coord.cli.pod.kubernetes import ApiError, Kubernetes
+from coord.model.errors import ForeignDataError, StorageError
+from coord_client.tls import tls_context
+from tests.integration.processes import free_port
+from tests.polling import wait_until
+
+pytestmark = pytest.mark.integration
+HOST = "127.0.0.1"
+COORD = (sys.executable, "-m", "coord")
+
+
+def coord(*arguments):
+    return subprocess.check_output([*COORD, *map(str, arguments)], text=True).strip()
+
+
+def wait(condition):
+    wait_until(condition, within_s=90, every_s=0.2)
+
+
+class Api(BaseHTTPRequestHandler):
+    def do_GET(self):
+        found = self.server.objects[self.path.rpartition("/")[2]]
+        if self.command == "PATCH" and self.server.status == 200:
+            found.update(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        body = json.dumps({"metadata": {}} | found).encode()
+        self.send_response(self.server.status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def do_PATCH(self):
+        self.do_GET()
+
+    def log_message(self, *_):
+        pass
+
+
+class Pods:
+    def __init__(self, root, api):
+        self.root, self.api, self.running = root, api, {}
+        self.addresses = {it: [f"{HOST}:{free_port()}" for _ in range(3)] for it in (1, 2, 3)}
+        self.offer_port = free_port()
+        self.certs = root / "certs" / "servers"
+
+    def declare(self, replicas, **bootstrap):
+        self.api.objects["coord"] = {"spec": {"replicas": replicas}}
+        self.api.objects["coord-cluster"] = {"data": {"bootstrap": json.dumps(bootstrap)}}
+
+    def spawn(self, name, *arguments):
+        with (self.root / f"{name}.log").open("w") as log:
+            command = [*COORD, "pod", *map(str, arguments), "--tls-dir", self.certs]
+            self.running[name] = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def start(self, server):
+        peer, client, http = self.addresses[server]
+        initial = ",".join(f"{it}={'/'.join(each)}" for it, each in self.addresses.items())
+        self.spawn(
+            server, "run", "coord", "--account", self.certs, "--api-host", HOST,
+            "--api-port", self.api.server_port, "--offer", f"{HOST}:{self.offer_port}",
+            "--hook-socket", self.root / f"{server}.hook", "--",
+            "--id", server, "--dir", self.root / f"{server}/node", "--initial", initial,
+            "--peer", peer, "--client", client, "--set", f"node.http={http}",
+            "--set", f"local.socket={self.root}/{server}.sock", "--set", "auth.required=true",
+        )  # fmt: skip
+
+    def stop(self, name):
+        process = self.running.pop(name)
+        process.terminate()
+        return process.wait(60)
+
+    def run(self, server, *arguments):
+        return coord(*arguments, "--hosts", f"unix:{self.root}/{server}.sock")
+
+    def wait_ready(self, *servers):
+        wait(lambda: all(probe(self.addresses[it][2]).ready for it in servers))
+
+    def wait_logged(self, name, text):
+        wait(lambda: text in (self.root / f"{name}.log").read_text())
+
+    def recorded(self):
+        return self.api.objects["coord-state"].get("data", {}).get("cluster")
+
+    def verdict(self, server):
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(f"{self.root}/{server}.hook")
+            return connection.recv(64).decode()
+
+
+@pytest.fixture
+def pods(tmp_path):
+    coord("certs", "init", "--dir", tmp_path / "certs", f"--server=1,2,3={HOST}", "--client=app")
+    with ThreadingHTTPServer((HOST, free_port()), Api) as api:
+        made = Pods(tmp_path, api)
+        (made.certs / "token").write_text("token")
+        (made.certs / "namespace").write_text("prod")
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(made.certs / "tls.crt", made.certs / "tls.key")
+        api.socket = tls.wrap_socket(api.socket, server_side=True)
+        api.status, api.objects = 200, {"prod": {}, "coord-state": {}, "scale": {"spec": {}}}
+        threading.Thread(target=api.serve_forever).start()
+        yield made
+        for name in list(made.running):
+            made.stop(name)
+        api.shutdown()
+
+
+async def test_an_api_server_of_another_ca_is_refused(pods, tmp_path):
+    """The second attempt, with the Service's name, verifies the certificate too."""
+    api = Kubernetes(HOST, pods.api.server_port, pods.certs, "coord")
+    pods.declare(3)
+    assert await api.replicas() == 3
+    coord("certs", "init", "--dir", tmp_path / "other", f"--server=1,2={HOST}")
+    shutil.copy(tmp_path / "other/servers/ca.crt", pods.certs)
+    with pytest.raises(ApiError, match="CERTIFICATE_VERIFY_FAILED"):
+        await api.replicas()
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_cluster_grows_shrinks_and_grows_on_the_old_volumes(pods):
+    """The leader is among the servers that leave."""
+    pods.declare(1)
+    pods.start(1)
+    pods.wait_ready(1)
+    pods.run(1, "create", "/kept", "value")
+    pods.declare(3)
+    pods.start(2)
+    pods.start(3)
+    pods.wait_ready(1, 2, 3)
+    assert pods.verdict(3) == "restart"
+    pods.api.status = 503
+    assert pods.verdict(3) == "unknown"
+    pods.api.status = 200
+
+    pods.stop(1)
+    pods.declare(1)
+    assert pods.verdict(3) == "stay"
+    pods.api.status = 503
+    assert pods.verdict(3) == "stay"
+    pods.start(1)
+    pods.wait_ready(1)
+    pods.api.status = 200
+    wait(lambda: pods.verdict(2) == pods.verdict(3) == "stop")
+    assert (pods.stop(2), pods.stop(3)) == (0, 0)
+    pods.run(1, "set", "/kept", "alone")
+
+    pods.declare(3)
+    pods.start(2)
+    pods.wait_ready(2)
+    assert pods.run(2, "get", "/kept") == "alone"
+    assert len(list(pods.root.glob("2/node.removed-*/log"))) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
+    """The restore follows an interrupted one, and a wrong file name."""
+    pods.declare(1)
+    pods.api.status = 503
+    pods.start(1)
+    pods.wait_logged(1, "without the Kubernetes API")
+    pods.api.status = 200
+    wait(pods.recorded)
+    lost = pods.recorded()
+    pods.run(1, "create", "/kept", "value")
+    pods.run(1, "backup", pods.root / "b.snapshot")
+    pods.stop(1)
+    with pytest.raises(ForeignDataError):
+        volume.install(pods.root / "other", pods.root / "1/node")
+
+    (pods.root / "1/node").rename(volume.staging_of(pods.root / "1/node"))
+    pods.start(1)
+    pods.spawn("offer", "offer", pods.root, "a.snapshot", "--host", HOST, "--port", pods.offer_port)
+    pods.wait_logged(1, f"bootstrap.replaces={lost}")
+    pods.declare(1, replaces=lost, backup={"file": "a.snapshot"}, args=["--session-wait=0"])
+    pods.wait_logged(1, "the newest: b.snapshot")
+    (pods.root / "b.snapshot").rename(pods.root / "a.snapshot")
+    client = tls_context(pods.root / "certs/app")
+    with pytest.raises(StorageError, match="only server 1"):
+        offer.fetch(f"{HOST}:{pods.offer_port}", "a.snapshot", pods.root / "copy", client, HOST)
+    wait(lambda: pods.recorded() != lost and pods.api.objects["scale"]["spec"] == {"replicas": 0})
+    assert pods.run(1, "get", "/kept") == "value"
+
+    pods.stop(1)
+    shutil.rmtree(pods.root / "1")
+    pods.start(1)
+    pods.wait_logged(1, f"bootstrap.replaces={pods.recorded()}")
