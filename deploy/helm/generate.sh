@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes the manifests that come from the chart into deploy/, or into DIR.
+# Writes the manifests that come from the chart, and the chart's alerts, into deploy/, or into DIR.
 #   deploy/helm/generate.sh [DIR]
 set -eu
 here=$(dirname "$0")
@@ -26,3 +26,13 @@ generate kubernetes/coord.yaml servers.yaml tls.enabled=false '#
 generate prometheus/podmonitor.yaml podmonitor.yaml monitoring.podMonitor=true \
   "# Apply it in the servers' namespace, with any labels that your Prometheus selects PodMonitors by.
 # Without TLS, delete scheme and tlsConfig."
+
+generate kubernetes/restore.yaml restore.yaml 'restorePods={0}' \
+  "# For another server, replace the final -0 of both names with its pod's ordinal."
+
+# A symbolic link would break in a copy of the chart.
+mkdir -p "$out/helm/coord/files"
+{
+  echo "# Copied from deploy/prometheus/alerts.yml by deploy/helm/generate.sh."
+  cat "$here/../prometheus/alerts.yml"
+} >"$out/helm/coord/files/alerts.yml"

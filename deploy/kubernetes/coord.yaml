@@ -9,8 +9,9 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord
-  labels: {app.kubernetes.io/name: coord}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: coord}
@@ -29,8 +30,9 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord
-  labels: {app.kubernetes.io/name: coord}
 spec:
   maxUnavailable: 1
   selector:
@@ -39,8 +41,9 @@ spec:
 apiVersion: v1
 kind: ServiceAccount
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord
-  labels: {app.kubernetes.io/name: coord}
 automountServiceAccountToken: false
 ---
 # The cluster's size is not in the pod template, so that scaling restarts no pod. Both
@@ -48,8 +51,9 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: ConfigMap
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord-cluster
-  labels: {app.kubernetes.io/name: coord}
 data:
   replicas: "3"
   initial: >-
@@ -114,10 +118,11 @@ data:
 
 
     def addresses(service: str) -> set[str] | None:
-        """The addresses of a headless Service's pods. None if DNS fails."""
-        domain = socket.getfqdn().partition(".coord-peers.")[2]
+        """The addresses of the pods of the headless Service NAME-``service``. None if DNS fails."""
+        name = socket.gethostname().rpartition("-")[0]
+        domain = socket.getfqdn().partition(f".{name}-peers.")[2]
         try:
-            found = socket.getaddrinfo(f"{service}.{domain}.", None)
+            found = socket.getaddrinfo(f"{name}-{service}.{domain}.", None)
         except socket.gaierror as error:
             return None if error.errno == socket.EAI_AGAIN else set()
         return {str(address[0]) for *_, address in found}
@@ -131,7 +136,7 @@ data:
             # to reach a pod, and never reaches one that is being deleted.
             here = readiness(own[0])
             replicas = here.get("voters") or replicas
-            others = [readiness(it) for it in (addresses("coord-peers") or set()) - set(own)]
+            others = [readiness(it) for it in (addresses("peers") or set()) - set(own)]
             ready = ready_voters(here, others)
             if ready > replicas // 2:
                 # A server stays ready for a moment after it has begun to fall behind.
@@ -141,8 +146,8 @@ data:
                 time.sleep(0.25)  # Less than an election timeout, for which a silence is reported.
                 continue
             safe_s = None
-            # coord-ready omits deleted pods. If it is empty, the whole cluster is being stopped.
-            staying = addresses("coord-ready")
+            # NAME-ready omits deleted pods. If it is empty, the whole cluster is being stopped.
+            staying = addresses("ready")
             if (staying is None or staying - set(own)) and checks(here).get("quorum"):
                 needed_s = time.monotonic()
                 if not has_logged:
@@ -170,8 +175,9 @@ data:
 apiVersion: v1
 kind: Service
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord-peers
-  labels: {app.kubernetes.io/name: coord}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -185,8 +191,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord
-  labels: {app.kubernetes.io/name: coord}
 spec:
   selector: {app.kubernetes.io/name: coord}
   ports:
@@ -197,8 +204,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord-ready
-  labels: {app.kubernetes.io/name: coord}
 spec:
   clusterIP: None
   selector: {app.kubernetes.io/name: coord}
@@ -208,8 +216,9 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
+  labels:
+    app.kubernetes.io/name: coord
   name: coord
-  labels: {app.kubernetes.io/name: coord}
 spec:
   serviceName: coord-peers
   replicas: 3
@@ -230,24 +239,27 @@ spec:
     metadata:
       # The alerts select job="coord". The usual pod scrape configuration copies pod labels; in a
       # PodMonitor, set `jobLabel: job`.
-      labels: {app.kubernetes.io/name: coord, job: coord}
-      # These work only without TLS, because they cannot name a client certificate.
+      # The annotations work only without TLS, because they cannot name a client certificate.
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "2381"
         prometheus.io/path: /metrics
+        prometheus.io/port: "2381"
+        prometheus.io/scrape: "true"
+      labels:
+        app.kubernetes.io/name: coord
+        job: coord
     spec:
       serviceAccountName: coord
       terminationGracePeriodSeconds: 86400
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -286,32 +298,33 @@ spec:
               --advertise-peer "$HOSTNAME.coord-peers:2281"
               --advertise-client "$HOSTNAME.coord-peers:2181"
           env:
-            - name: COORD_CLUSTER_INITIAL
-              valueFrom: {configMapKeyRef: {name: coord-cluster, key: initial}}
-            - name: NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: POD_IPS
-              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
-            - name: CLUSTER_DOMAIN
-              value: cluster.local
-            # Add an Ingress's name here. The command adds the Service's and the pod's DNS names.
-            - name: COORD_NODE_HTTP_NAMES
-              value: localhost
-            # The volume also holds history, the log and snapshots. Raise both together.
-            - name: COORD_STORAGE_QUOTA_BYTES
-              value: "1GiB"
-            # Curator would replace its connect string with names that resolve only in this namespace.
-            - name: COORD_ZOOKEEPER_PUBLISH_ADDRESSES
-              value: "false"
-            # Has no effect while TLS is required.
-            - name: COORD_PEERS_INSECURE
-              value: "true"
-            # Behind a mesh sidecar, every client has a loopback address.
-            - name: COORD_LOCAL_TRUST_LOOPBACK
-              value: "false"
-            # Commands run with `kubectl exec` connect to this socket, which makes them operators.
-            - name: COORD_LOCAL_SOCKET
-              value: /tmp/coord.sock
+          - name: COORD_CLUSTER_INITIAL
+            valueFrom:
+              configMapKeyRef:
+                key: initial
+                name: coord-cluster
+          - name: NAMESPACE
+            valueFrom:
+              fieldRef:
+                fieldPath: metadata.namespace
+          - name: POD_IPS
+            valueFrom:
+              fieldRef:
+                fieldPath: status.podIPs
+          - name: CLUSTER_DOMAIN
+            value: cluster.local
+          - name: COORD_NODE_HTTP_NAMES
+            value: localhost
+          - name: COORD_STORAGE_QUOTA_BYTES
+            value: 1GiB
+          - name: COORD_ZOOKEEPER_PUBLISH_ADDRESSES
+            value: "false"
+          - name: COORD_PEERS_INSECURE
+            value: "true"
+          - name: COORD_LOCAL_TRUST_LOOPBACK
+            value: "false"
+          - name: COORD_LOCAL_SOCKET
+            value: /tmp/coord.sock
           ports:
             - {name: client, containerPort: 2181}
             - {name: peer, containerPort: 2281}
@@ -344,8 +357,10 @@ spec:
               memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: ["ALL"]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/coord}
             - {name: tmp, mountPath: /tmp}
@@ -356,7 +371,7 @@ spec:
         - name: cluster
           configMap: {name: coord-cluster}
         - name: tls
-          secret: {secretName: coord-tls, optional: true, defaultMode: 288}  # 0440
+          secret: {secretName: "coord-tls", optional: true, defaultMode: 288}  # 0440
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
   volumeClaimTemplates:

@@ -1,22 +1,27 @@
-# An idle pod that mounts the volume of a stopped server. See "Restore" in docs/operations/kubernetes.md,
-# which replaces the final -0 of both names with each pod's ordinal.
+# Generated from the chart by deploy/helm/generate.sh. See docs/operations/kubernetes.md.
+# For another server, replace the final -0 of both names with its pod's ordinal.
+---
+# An idle pod that mounts the volume of a stopped server.
 apiVersion: v1
 kind: Pod
 metadata:
-  name: coord-restore-0
   # Not the servers' label: the Services and the disruption budget must not select this pod.
-  labels: {app.kubernetes.io/name: coord-restore}
+  labels:
+    app.kubernetes.io/name: coord-restore
+  name: coord-restore-0
 spec:
+  serviceAccountName: coord
+  terminationGracePeriodSeconds: 1
   automountServiceAccountToken: false
   enableServiceLinks: false
-  terminationGracePeriodSeconds: 1
   securityContext:
-    runAsNonRoot: true
-    runAsUser: 10001
-    runAsGroup: 10001
     fsGroup: 10001
     fsGroupChangePolicy: OnRootMismatch
-    seccompProfile: {type: RuntimeDefault}
+    runAsGroup: 10001
+    runAsNonRoot: true
+    runAsUser: 10001
+    seccompProfile:
+      type: RuntimeDefault
   containers:
     - name: coord
       image: coord:local
@@ -24,12 +29,17 @@ spec:
       command: [sleep, infinity]
       workingDir: /var/lib/coord
       resources:
-        requests: {cpu: 500m, memory: 512Mi}
-        limits: {memory: 1Gi}
+        limits:
+          memory: 1Gi
+        requests:
+          cpu: 500m
+          memory: 512Mi
       securityContext:
         allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
         readOnlyRootFilesystem: true
-        capabilities: {drop: ["ALL"]}
       volumeMounts:
         - {name: data, mountPath: /var/lib/coord}
         - {name: tmp, mountPath: /tmp}

@@ -1,6 +1,6 @@
 # Metrics: docs/reference/metrics.md. Check: promtool check rules deploy/prometheus/alerts.yml
 #
-# The rules tell clusters apart by the target labels cluster, namespace and kubernetes_namespace.
+# The rules tell clusters apart by the target labels cluster, coord_cluster, namespace and kubernetes_namespace.
 # If Prometheus scrapes several clusters, at least one of these labels must differ between them.
 groups:
   - name: coord
@@ -16,8 +16,8 @@ groups:
       # A pod that is deleted or Pending is not a target, so it has no `up` series.
       - alert: CoordNodeMissing
         expr: >-
-          count by (cluster, namespace, kubernetes_namespace) (up{job="coord"})
-          < max by (cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"})
+          count by (cluster, coord_cluster, namespace, kubernetes_namespace) (up{job="coord"})
+          < max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"})
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -28,8 +28,8 @@ groups:
       - alert: CoordClusterDown
         expr: >-
           (
-            max by (cluster, namespace, kubernetes_namespace) (max_over_time(up{job="coord"}[1d]))
-            unless max by (cluster, namespace, kubernetes_namespace) (up{job="coord"}) == 1
+            max by (cluster, coord_cluster, namespace, kubernetes_namespace) (max_over_time(up{job="coord"}[1d]))
+            unless max by (cluster, coord_cluster, namespace, kubernetes_namespace) (up{job="coord"}) == 1
           )
           or absent_over_time(up{job="coord"}[1d])
         for: 1m
@@ -42,10 +42,10 @@ groups:
       - alert: CoordClustersMixed
         expr: >-
           count without (cluster) (
-            count by (cluster, namespace, kubernetes_namespace) (coord_info{job="coord", exported_cluster=""})
+            count by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_info{job="coord", exported_cluster=""})
           ) > 1
           or count without (exported_cluster) (
-            count by (cluster, namespace, kubernetes_namespace, exported_cluster) (coord_info{job="coord"})
+            count by (cluster, coord_cluster, namespace, kubernetes_namespace, exported_cluster) (coord_info{job="coord"})
           ) > 1
         for: 5m
         labels: {severity: warning}
@@ -54,7 +54,7 @@ groups:
           description: "Give each cluster's targets their own `cluster` label. If there should be only one cluster, run `coord status` on all servers."
 
       - alert: CoordNoLeader
-        expr: max by (cluster, namespace, kubernetes_namespace) (coord_has_leader{job="coord"}) == 0
+        expr: max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_has_leader{job="coord"}) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
@@ -94,10 +94,10 @@ groups:
       # Only a voter that passes every readiness check counts.
       - alert: CoordQuorumAtRisk
         expr: >-
-          count by (cluster, namespace, kubernetes_namespace) (
+          count by (cluster, coord_cluster, namespace, kubernetes_namespace) (
             min without (check) (coord_ready{job="coord"}) == 1 unless coord_is_observer{job="coord"} == 1
           )
-          <= floor(max by (cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"} >= 3) / 2) + 1
+          <= floor(max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"} >= 3) / 2) + 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -105,7 +105,7 @@ groups:
           description: "Do not stop a server. Run `coord status` to see which voters do not count."
 
       - alert: CoordElections
-        expr: max by (cluster, namespace, kubernetes_namespace) (changes(coord_term{job="coord"}[10m])) > 3
+        expr: max by (cluster, coord_cluster, namespace, kubernetes_namespace) (changes(coord_term{job="coord"}[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "frequent leader elections"
@@ -143,8 +143,8 @@ groups:
 
       - alert: CoordRevocationListsDiffer
         expr: >-
-          max by (cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
-          > min by (cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
+          max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
+          > min by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -155,10 +155,10 @@ groups:
       # kube-state-metrics; a CronJob that has never succeeded counts from its creation.
       - alert: CoordBackupOld
         expr: >-
-          time() - max by (cluster, namespace, kubernetes_namespace) (
+          time() - max by (cluster, coord_cluster, namespace, kubernetes_namespace, cronjob) (
             coord_backup_last_success_timestamp_seconds
-            or kube_cronjob_status_last_successful_time{cronjob="coord-backup"}
-            or kube_cronjob_created{cronjob="coord-backup"}
+            or kube_cronjob_status_last_successful_time{cronjob=~"coord-backup(-.+)?"}
+            or kube_cronjob_created{cronjob=~"coord-backup(-.+)?"}
           ) > 26 * 3600
         labels: {severity: warning}
         annotations:

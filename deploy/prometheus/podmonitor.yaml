@@ -5,11 +5,12 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: coord
   labels:
     app.kubernetes.io/name: coord
+  name: coord
 spec:
   jobLabel: job
+  podTargetLabels: [coord_cluster]
   selector:
     matchLabels: {app.kubernetes.io/name: coord}
   podMetricsEndpoints:

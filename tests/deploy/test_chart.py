@@ -42,8 +42,10 @@ def test_the_manifests_are_what_the_chart_generates(tmp_path):
         return {(it["kind"], it["metadata"]["name"]): it for it in found if it}
 
     assert run(DEPLOY / "helm" / "generate.sh", tmp_path).returncode == 0
-    for name in ("kubernetes/coord.yaml", "prometheus/podmonitor.yaml"):
+    for name in ("kubernetes/coord.yaml", "kubernetes/restore.yaml", "prometheus/podmonitor.yaml"):
         assert objects(DEPLOY / name) == objects(tmp_path / name)
+    alerts = "helm/coord/files/alerts.yml"
+    assert (DEPLOY / alerts).read_bytes() == (tmp_path / alerts).read_bytes()
 
 
 def test_the_manifest_keeps_the_immutable_fields_of_earlier_releases():
@@ -125,6 +127,15 @@ def test_scaling_restarts_no_pod():
         ("tls.enabled=null", "enabled"),
         ("terminationGracePeriodSeconds=null", "terminationGracePeriodSeconds"),
         ("backup.schedule=@daily,backup.claim=backups,backup.keep=0", "keep"),
+        ("fullnameOverride=coord-backup", "must not end in -backup"),
+        ("fullnameOverride=My.Cluster", "fullnameOverride"),
+        ("podLabels.job=mine", "label job cannot be set"),
+        ("extraVolumes[0].name=data", "already has a volume"),
+        ("service.aliases={coord-peers}", "already has a Service"),
+        ("service.aliases={two words}", "aliases"),
+        ("service.nodePorts.client=30181", "need service.type"),
+        ("service.type=NodePort,service.loadBalancerClass=inner", "need service.type"),
+        ("global.imageRegistry=https://registry.example", "imageRegistry"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message):
@@ -160,7 +171,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
 
     def addresses(service):
         pods, has_dns = servers()
-        listed = {name for name, it in pods.items() if it is UP or service == "coord-peers"}
+        listed = {name for name, it in pods.items() if it is UP or service == "peers"}
         return listed if has_dns else None
 
     def readiness(address):

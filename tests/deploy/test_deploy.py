@@ -157,7 +157,7 @@ def _alert_test(series: list[str], alert: str | None) -> dict[str, Any]:
 
 
 @pytest.mark.needs("promtool")
-@pytest.mark.parametrize("label", ["namespace", "kubernetes_namespace", "cluster"])
+@pytest.mark.parametrize("label", ["namespace", "kubernetes_namespace", "cluster", "coord_cluster"])
 def test_a_healthy_cluster_hides_no_outage_of_another(label: str, tmp_path: Path) -> None:
     """The alert names the cluster that failed."""
 
@@ -220,7 +220,10 @@ def test_a_backup_job_is_late_from_its_last_success_or_its_creation(tmp_path: Pa
     """A job that has never succeeded has no time of success."""
     created = 'kube_cronjob_created{cronjob="coord-backup"} '
     succeeded = 'kube_cronjob_status_last_successful_time{cronjob="coord-backup"} '
+    second = 'kube_cronjob_created{cronjob="coord-backup-locks"} -100000+0'
     cases = [
+        ([created + "-200000+0", succeeded + "0+0", second], "CoordBackupOld"),
+        (['kube_cronjob_created{cronjob="postgres-backup"} -100000+0'], None),
         ([created + "0+0"], None),
         ([created + "-100000+0"], "CoordBackupOld"),
         ([created + "-200000+0", succeeded + "0+0"], None),

@@ -1,4 +1,11 @@
-# See docs/operations/kubernetes.md. All names are fixed, so a namespace holds one cluster.
+# docs/reference/chart.md describes every value, including those under `global`.
+
+# Replaces "coord" in all names, so that a namespace can hold another cluster. Set it only when you
+# install: another name means other volumes.
+fullnameOverride: ""
+# For every object and pod.
+commonLabels: {}
+commonAnnotations: {}
 
 # The name and tag in one string.
 image: coord:local
@@ -12,8 +19,8 @@ replicas: 3
 tls:
   # Require mutual TLS on all ports. If false, the servers still use the Secret if it exists.
   enabled: true
-  # Holds ca.crt, tls.crt and tls.key.
-  secret: coord-tls
+  # Holds ca.crt, tls.crt and tls.key. The default is coord-tls, or fullnameOverride plus -tls.
+  secret: ""
   # A cert-manager issuer that provides ca.crt, such as {name: my-ca, kind: ClusterIssuer}. It then
   # creates that Secret, and those of Prometheus and the backup job.
   issuerRef: {}
@@ -21,12 +28,37 @@ tls:
 clusterDomain: cluster.local
 # More names for the HTTP port and cert-manager's certificate, such as an Ingress's.
 extraNames: []
-# More settings, such as [{name: COORD_LOG_LEVEL, value: debug}]. For COORD_AUTH_REQUIRED, see
-# "Require logins" in the manual.
+# More settings, such as [{name: COORD_LOG_LEVEL, value: debug}]. An entry replaces the chart's entry
+# of the same name. For COORD_AUTH_REQUIRED, see "Require logins" in the manual.
 env: []
 
+# The Service for clients.
+service:
+  # ClusterIP (the default), NodePort or LoadBalancer.
+  type: ""
+  annotations: {}
+  nodePorts: {client: "", http: ""}
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
+  loadBalancerIP: ""
+  loadBalancerSourceRanges: []
+  # The names of more Services for the same servers, such as [zookeeper].
+  aliases: []
+
+# For the servers. The backup job has its own, below.
+podLabels: {}
+podAnnotations: {}
+extraVolumes: []
+extraVolumeMounts: []
+serviceAccount: {create: true, name: "", annotations: {}}
+
+# Fields that replace the chart's in every pod, such as {runAsUser: 2000, fsGroup: 2000}. To let the
+# platform choose the ids, set global.compatibility.openshift.adaptSecurityContext to force.
+podSecurityContext: {}
+containerSecurityContext: {}
+
 storage:
-  # Kubernetes does not let you change size and className after the installation.
+  # To change size later, see "Enlarge the volumes" in the manual. className cannot change.
   size: 10Gi
   className: ""
   # The volume also holds history, the log and snapshots: allow 4 GiB plus five times the quota.
@@ -40,20 +72,17 @@ resources:
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# An anti-affinity term or a spread constraint without a labelSelector selects this cluster's servers.
 affinity:
   podAntiAffinity:
     preferredDuringSchedulingIgnoredDuringExecution:
       - weight: 100
         podAffinityTerm:
           topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: coord}
 topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: topology.kubernetes.io/zone
     whenUnsatisfiable: ScheduleAnyway
-    labelSelector:
-      matchLabels: {app.kubernetes.io/name: coord}
 
 # The longest time that a deleted pod keeps running while the quorum depends on it. Kubernetes
 # looks at a deleted namespace again only after half this time, or when the namespace changes.
@@ -81,3 +110,13 @@ backup:
   deadlineSeconds: 3600
   resources:
     requests: {cpu: 100m, memory: 128Mi}
+  # For workload identity. By default, the job uses the namespace's default account.
+  serviceAccount: {create: false, name: "", annotations: {}}
+  podLabels: {}
+  podAnnotations: {}
+  env: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
+# The ordinals of stopped servers whose volumes to mount in idle pods. See "Restore" in the manual.
+restorePods: []

@@ -1,1 +1,174 @@
-../../../prometheus/alerts.yml
+# Copied from deploy/prometheus/alerts.yml by deploy/helm/generate.sh.
+# Metrics: docs/reference/metrics.md. Check: promtool check rules deploy/prometheus/alerts.yml
+#
+# The rules tell clusters apart by the target labels cluster, coord_cluster, namespace and kubernetes_namespace.
+# If Prometheus scrapes several clusters, at least one of these labels must differ between them.
+groups:
+  - name: coord
+    rules:
+      - alert: CoordNodeDown
+        expr: up{job="coord"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Another failure may lose the quorum. Run `coord status` to see the fault tolerance."
+
+      # A pod that is deleted or Pending is not a target, so it has no `up` series.
+      - alert: CoordNodeMissing
+        expr: >-
+          count by (cluster, coord_cluster, namespace, kubernetes_namespace) (up{job="coord"})
+          < max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus finds fewer servers than the cluster has voters"
+          description: "A pod is gone or Pending, or a server is not a scrape target. Run `coord status`."
+
+      # A cluster whose targets have vanished is remembered for a day.
+      - alert: CoordClusterDown
+        expr: >-
+          (
+            max by (cluster, coord_cluster, namespace, kubernetes_namespace) (max_over_time(up{job="coord"}[1d]))
+            unless max by (cluster, coord_cluster, namespace, kubernetes_namespace) (up{job="coord"}) == 1
+          )
+          or absent_over_time(up{job="coord"}[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "no server of the cluster can be scraped"
+          description: "All servers are down or gone, or the scrape job is wrong. If you removed or relabelled the cluster, silence this alert for a day."
+
+      # coord_info has its own cluster label, which becomes exported_cluster if the target has one.
+      - alert: CoordClustersMixed
+        expr: >-
+          count without (cluster) (
+            count by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_info{job="coord", exported_cluster=""})
+          ) > 1
+          or count without (exported_cluster) (
+            count by (cluster, coord_cluster, namespace, kubernetes_namespace, exported_cluster) (coord_info{job="coord"})
+          ) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "servers of different clusters have the same labels, so one cluster can hide another's outage"
+          description: "Give each cluster's targets their own `cluster` label. If there should be only one cluster, run `coord status` on all servers."
+
+      - alert: CoordNoLeader
+        expr: max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_has_leader{job="coord"}) == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "the cluster has no leader and cannot accept writes"
+          description: "Run `coord status` to see which servers are unreachable."
+
+      - alert: CoordNotReady
+        expr: coord_ready{job="coord"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready: {{ $labels.check }}"
+          description: "GET /readyz on the server explains each failing check."
+
+      - alert: CoordReplicasDiffer
+        expr: coord_digest_alarm{job="coord"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the servers' states differ and no majority agrees"
+          description: "Stop writes and back up every server, then see docs/operations/recovery.md."
+
+      - alert: CoordWritesRefused
+        expr: coord_writes_allowed{job="coord"} == 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is short of disk space or quota"
+          description: "Run `coord status` to see what to free, and whether writes are refused."
+
+      - alert: CoordFollowerBehind
+        expr: coord_lag_seconds{job="coord"} > 10
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not been up to date for {{ $value | humanizeDuration }}"
+          description: "It does not count towards the fault tolerance. `coord status` shows whether it is advancing."
+
+      # Only a voter that passes every readiness check counts.
+      - alert: CoordQuorumAtRisk
+        expr: >-
+          count by (cluster, coord_cluster, namespace, kubernetes_namespace) (
+            min without (check) (coord_ready{job="coord"}) == 1 unless coord_is_observer{job="coord"} == 1
+          )
+          <= floor(max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_voters{job="coord"} >= 3) / 2) + 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "only {{ $value }} voters are ready, so the cluster survives no further failure"
+          description: "Do not stop a server. Run `coord status` to see which voters do not count."
+
+      - alert: CoordElections
+        expr: max by (cluster, coord_cluster, namespace, kubernetes_namespace) (changes(coord_term{job="coord"}[10m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "frequent leader elections"
+          description: "Look for a slow disk, an overloaded host or packet loss."
+
+      - alert: CoordStalls
+        expr: rate(coord_stalls_total{job="coord"}[10m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the event loop of {{ $labels.instance }} stalls repeatedly"
+          description: "The host is overloaded or was suspended. Stalls can trigger elections."
+
+      - alert: CoordCertificateExpiring
+        expr: 2 * 86400 <= coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          description: "Renew it: see docs/operations/security.md. No restart is needed."
+
+      - alert: CoordCertificateExpiryImminent
+        expr: coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 2 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 2 days"
+          description: "After that, peers and clients cannot connect. See docs/operations/security.md."
+
+      - alert: CoordCertificateReloadFailing
+        expr: coord_tls_reload_failing{job="coord"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its new certificate files"
+          description: "It still uses the previous ones, but could not restart. `coord status` gives the reason."
+
+      - alert: CoordRevocationListsDiffer
+        expr: >-
+          max by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
+          > min by (cluster, coord_cluster, namespace, kubernetes_namespace) (coord_tls_revoked_certificates{job="coord"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "some servers accept certificates that others have revoked"
+          description: "Copy the current revocation list to every server. coord_tls_revoked_certificates shows which lack it."
+
+      # The first metric comes from `coord backup --metrics-file`. The others come from
+      # kube-state-metrics; a CronJob that has never succeeded counts from its creation.
+      - alert: CoordBackupOld
+        expr: >-
+          time() - max by (cluster, coord_cluster, namespace, kubernetes_namespace, cronjob) (
+            coord_backup_last_success_timestamp_seconds
+            or kube_cronjob_status_last_successful_time{cronjob=~"coord-backup(-.+)?"}
+            or kube_cronjob_created{cronjob=~"coord-backup(-.+)?"}
+          ) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "no backup has succeeded for {{ $value | humanizeDuration }}"
+          description: "Read the output of `coord backup`. On Kubernetes, read the logs of the coord-backup pods."
+
+      - alert: CoordAuditRecordsDropped
+        expr: increase(coord_audit_dropped_records_total{job="coord"}[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is losing audit records"
+          description: "The disk that holds audit.file is full, failing or too slow."

@@ -55,10 +55,11 @@ def ready_voters(here: dict[str, Any], others: list[dict[str, Any]]) -> int:
 
 
 def addresses(service: str) -> set[str] | None:
-    """The addresses of a headless Service's pods. None if DNS fails."""
-    domain = socket.getfqdn().partition(".coord-peers.")[2]
+    """The addresses of the pods of the headless Service NAME-``service``. None if DNS fails."""
+    name = socket.gethostname().rpartition("-")[0]
+    domain = socket.getfqdn().partition(f".{name}-peers.")[2]
     try:
-        found = socket.getaddrinfo(f"{service}.{domain}.", None)
+        found = socket.getaddrinfo(f"{name}-{service}.{domain}.", None)
     except socket.gaierror as error:
         return None if error.errno == socket.EAI_AGAIN else set()
     return {str(address[0]) for *_, address in found}
@@ -72,7 +73,7 @@ def wait(replicas: int, own: list[str], log: Path) -> None:
         # to reach a pod, and never reaches one that is being deleted.
         here = readiness(own[0])
         replicas = here.get("voters") or replicas
-        others = [readiness(it) for it in (addresses("coord-peers") or set()) - set(own)]
+        others = [readiness(it) for it in (addresses("peers") or set()) - set(own)]
         ready = ready_voters(here, others)
         if ready > replicas // 2:
             # A server stays ready for a moment after it has begun to fall behind.
@@ -82,8 +83,8 @@ def wait(replicas: int, own: list[str], log: Path) -> None:
             time.sleep(0.25)  # Less than an election timeout, for which a silence is reported.
             continue
         safe_s = None
-        # coord-ready omits deleted pods. If it is empty, the whole cluster is being stopped.
-        staying = addresses("coord-ready")
+        # NAME-ready omits deleted pods. If it is empty, the whole cluster is being stopped.
+        staying = addresses("ready")
         if (staying is None or staying - set(own)) and checks(here).get("quorum"):
             needed_s = time.monotonic()
             if not has_logged:

@@ -1,27 +1,53 @@
-{{- define "coord.podSecurity" -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{/*
+`helm upgrade --reuse-values` ignores the new values.yaml. A template must therefore render the
+default when a value is missing, as in (.Values.service).type.
+*/}}
+
+{{/*
+The prefix of all names, and the servers' label. It cannot come from the release's name, because
+existing releases of any name use "coord". A second label could not tell releases apart either,
+because the selector of an existing StatefulSet cannot change.
+*/}}
+{{- define "coord.name" -}}
+{{ .Values.fullnameOverride | default "coord" }}
 {{- end }}
 
-{{- define "coord.containerSecurity" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: ["ALL"]}
+{{- define "coord.selector" -}}
+{app.kubernetes.io/name: {{ include "coord.name" . | toYaml }}}
 {{- end }}
 
-{{/* The entries of a dictionary that are not empty. */}}
+{{- define "coord.tlsSecret" -}}
+{{ .Values.tls.secret | default (print (include "coord.name" .) "-tls") | quote }}
+{{- end }}
+
+{{- define "coord.serviceAccount" -}}
+{{- $account := .Values.serviceAccount | default dict -}}
+{{ $account.name | default (ternary (include "coord.name" .) "default" (dig "create" true $account)) }}
+{{- end }}
+
+{{/* The alert CoordBackupOld finds the CronJobs of all clusters by this prefix. */}}
+{{- define "coord.cronJob" -}}
+{{- $name := include "coord.name" . -}}
+coord-backup{{ if ne $name "coord" }}-{{ $name }}{{ end }}
+{{- end }}
+
+{{/* The metadata of an object or a pod. Takes root, and optionally name, app, labels and annotations. */}}
+{{- define "coord.metadata" -}}
+{{- $own := dict "app.kubernetes.io/name" (.app | default (include "coord.name" .root)) }}
+{{- $labels := mergeOverwrite (dict) (.root.Values.commonLabels | default dict) (.labels | default dict) $own }}
+{{- $annotations := mergeOverwrite (dict) (.root.Values.commonAnnotations | default dict) (.annotations | default dict) }}
+{{- dict "name" .name "labels" $labels "annotations" $annotations | include "coord.optional" | trim }}
+{{- end }}
+
+{{/* The entries of a dictionary that are not empty. JSON keeps a string's final line break. */}}
 {{- define "coord.optional" -}}
 {{- range $key, $value := . }}
 {{- if $value }}
+{{- if contains "\\n" (toJson $value) }}
+{{ $key }}: {{ toJson $value }}
+{{- else }}
 {{ dict $key $value | toYaml }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

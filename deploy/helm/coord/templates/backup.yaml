@@ -1,12 +1,23 @@
+{{- $name := include "coord.name" . -}}
 {{- $backup := .Values.backup }}
 {{- if $backup.schedule -}}
+{{- $app := print $name "-backup" }}
+{{- $account := ($backup.serviceAccount).name }}
+{{- if ($backup.serviceAccount).create }}
+{{- $account = $account | default $app -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "coord.metadata" (dict "root" $ "name" $account "app" $app "annotations" $backup.serviceAccount.annotations) | nindent 2 }}
+automountServiceAccountToken: false
+{{- end }}
+---
 # A job succeeds only if its backup was verified and stored, so the alert CoordBackupOld reads this
 # CronJob's lastSuccessfulTime.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: coord-backup
-  labels: {app.kubernetes.io/name: coord-backup}
+  {{- include "coord.metadata" (dict "root" $ "name" (include "coord.cronJob" .) "app" $app) | nindent 2 }}
 spec:
   schedule: {{ quote $backup.schedule }}
   concurrencyPolicy: Forbid
@@ -17,24 +28,19 @@ spec:
       template:
         metadata:
           # Not the servers' label: the Services and the disruption budget must not select this pod.
-          labels: {app.kubernetes.io/name: coord-backup}
+          {{- include "coord.metadata" (dict "root" $ "app" $app "labels" $backup.podLabels "annotations" $backup.podAnnotations) | nindent 10 }}
         spec:
           restartPolicy: Never
-          {{- include "coord.podSecurity" . | nindent 10 }}
-          {{- pick .Values "imagePullSecrets" "nodeSelector" "tolerations" | include "coord.optional" | trim | nindent 10 }}
+          {{- include "coord.pod" . | nindent 10 }}
+          {{- with $account }}
+          serviceAccountName: {{ quote . }}
+          {{- end }}
           {{ if $backup.remote }}initContainers{{ else }}containers{{ end }}:
             - name: backup
-              image: {{ .Values.image }}
+              image: {{ include "coord.image" (list . .Values.image) }}
               imagePullPolicy: {{ .Values.imagePullPolicy }}
               command: [coord, backup, /backups/, --keep, {{ quote $backup.keep }}]
-              env:
-                - name: COORD_HOSTS
-                  value: coord-0.coord-peers,coord-1.coord-peers,coord-2.coord-peers
-                - name: COORD_AUTH
-                  valueFrom: {secretKeyRef: {name: coord-backup-token, key: token}}
-                {{- if .Values.tls.enabled }}
-                - {name: COORD_TLS_DIR, value: /etc/coord/tls}
-                {{- end }}
+              {{- include "coord.env" (list (include "coord.backupEnv" .) $backup.env) | nindent 14 }}
               resources: {{ toJson $backup.resources }}
               {{- include "coord.containerSecurity" . | nindent 14 }}
               volumeMounts:
@@ -42,27 +48,48 @@ spec:
                 {{- if .Values.tls.enabled }}
                 - {name: tls, mountPath: /etc/coord/tls, readOnly: true}
                 {{- end }}
+                {{- range $backup.extraVolumeMounts }}
+                - {{ toJson . }}
+                {{- end }}
           {{- if $backup.remote }}
           containers:
             - name: upload
-              image: {{ $backup.rcloneImage }}
+              image: {{ include "coord.image" (list . $backup.rcloneImage) }}
               args: [copy, --verbose, --config=, --include=/*.snapshot, /backups, {{ quote $backup.remote }}]
               envFrom:
-                - secretRef: {name: coord-backup-rclone}
+                - secretRef: {name: {{ $name }}-backup-rclone, optional: true}
+              {{- include "coord.env" (list "[]" $backup.env) | nindent 14 }}
               resources: {{ toJson $backup.resources }}
               {{- include "coord.containerSecurity" . | nindent 14 }}
               volumeMounts:
                 - {name: backups, mountPath: /backups, readOnly: true}
+                {{- range $backup.extraVolumeMounts }}
+                - {{ toJson . }}
+                {{- end }}
           {{- end }}
           volumes:
             - name: backups
               {{- if $backup.claim }}
-              persistentVolumeClaim: {claimName: {{ $backup.claim }}}
+              persistentVolumeClaim: {claimName: {{ quote $backup.claim }}}
               {{- else }}
               emptyDir: {}
               {{- end }}
             {{- if .Values.tls.enabled }}
             - name: tls
-              secret: {secretName: coord-backup, defaultMode: 288}  # 0440
+              secret: {secretName: {{ $name }}-backup, defaultMode: 288}  # 0440
             {{- end }}
+            {{- range $backup.extraVolumes }}
+            - {{ toJson . }}
+            {{- end }}
+{{- end }}
+
+{{- define "coord.backupEnv" }}
+{{- $name := include "coord.name" . }}
+- name: COORD_HOSTS
+  value: {{ $name }}-0.{{ $name }}-peers,{{ $name }}-1.{{ $name }}-peers,{{ $name }}-2.{{ $name }}-peers
+- name: COORD_AUTH
+  valueFrom: {secretKeyRef: {name: {{ $name }}-backup-token, key: token}}
+{{- if .Values.tls.enabled }}
+- {name: COORD_TLS_DIR, value: /etc/coord/tls}
+{{- end }}
 {{- end }}

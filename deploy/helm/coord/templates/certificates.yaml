@@ -1,13 +1,13 @@
+{{- $name := include "coord.name" . -}}
 {{- if .Values.tls.issuerRef -}}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
-  secretName: {{ .Values.tls.secret }}
+  secretName: {{ include "coord.tlsSecret" . }}
   issuerRef: {{ toJson .Values.tls.issuerRef }}
-  commonName: coord
+  commonName: {{ quote $name }}
   # Five servers are always named, so that scaling needs no new certificate.
   uris:
     {{- range until 5 }}
@@ -16,9 +16,11 @@ spec:
   dnsNames:
     {{- $namespace := .Release.Namespace }}
     {{- range $suffix := list "" (printf ".%s" $namespace) (printf ".%s.svc" $namespace) (printf ".%s.svc.%s" $namespace .Values.clusterDomain) }}
-    - coord{{ $suffix }}
+    {{- range prepend (($.Values.service).aliases | default list) $name }}
+    - {{ print . $suffix | quote }}
+    {{- end }}
     {{- range until 5 }}
-    - coord-{{ . }}.coord-peers{{ $suffix }}
+    - {{ printf "%s-%d.%s-peers%s" $name . $name $suffix | quote }}
     {{- end }}
     {{- end }}
     {{- range prepend .Values.extraNames "localhost" }}
@@ -32,10 +34,9 @@ spec:
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: coord-{{ $client }}
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" (print $name "-" $client)) | nindent 2 }}
 spec:
-  secretName: coord-{{ $client }}
+  secretName: {{ $name }}-{{ $client }}
   issuerRef: {{ toJson $.Values.tls.issuerRef }}
   commonName: {{ $client }}
   usages: [digital signature, key encipherment, client auth]

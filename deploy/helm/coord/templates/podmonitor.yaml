@@ -1,25 +1,25 @@
+{{- $name := include "coord.name" . -}}
 {{- if .Values.monitoring.podMonitor -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: coord
-  labels:
-    {{- merge (dict "app.kubernetes.io/name" "coord") .Values.monitoring.labels | toYaml | nindent 4 }}
+  {{- include "coord.metadata" (dict "root" $ "name" $name "labels" .Values.monitoring.labels) | nindent 2 }}
 spec:
   jobLabel: job
+  podTargetLabels: [coord_cluster]
   selector:
-    matchLabels: {app.kubernetes.io/name: coord}
+    matchLabels: {{ include "coord.selector" $ }}
   podMetricsEndpoints:
     - port: http
       {{- if .Values.tls.enabled }}
       scheme: https
       tlsConfig:
         # Prometheus connects to a pod's address, which the certificate does not name.
-        serverName: coord
+        serverName: {{ toYaml $name }}
         ca:
-          secret: {name: coord-prometheus, key: ca.crt}
+          secret: {name: {{ $name }}-prometheus, key: ca.crt}
         cert:
-          secret: {name: coord-prometheus, key: tls.crt}
-        keySecret: {name: coord-prometheus, key: tls.key}
+          secret: {name: {{ $name }}-prometheus, key: tls.crt}
+        keySecret: {name: {{ $name }}-prometheus, key: tls.key}
       {{- end }}
 {{- end }}

@@ -1,21 +1,20 @@
+{{- $name := include "coord.name" . -}}
 {{- if .Values.monitoring.rules -}}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: coord
-  labels:
-    {{- merge (dict "app.kubernetes.io/name" "coord") .Values.monitoring.labels | toYaml | nindent 4 }}
+  {{- include "coord.metadata" (dict "root" $ "name" $name "labels" .Values.monitoring.labels) | nindent 2 }}
 spec:
   {{- .Files.Get "files/alerts.yml" | trim | nindent 2 }}
   {{- if .Values.backup.schedule }}
     - name: coord-backup
       rules:
         - alert: CoordBackupUnmonitored
-          expr: absent(kube_cronjob_created{cronjob="coord-backup", namespace="{{ .Release.Namespace }}"})
+          expr: absent(kube_cronjob_created{cronjob="{{ include "coord.cronJob" . }}", namespace="{{ .Release.Namespace }}"})
           for: 15m
           labels: {severity: warning}
           annotations:
-            summary: "Prometheus does not see the CronJob coord-backup, so CoordBackupOld cannot fire"
+            summary: "Prometheus does not see the CronJob {{ include "coord.cronJob" . }}, so CoordBackupOld cannot fire"
             description: "Install and scrape kube-state-metrics."
   {{- end }}
 {{- end }}

@@ -1,20 +1,22 @@
+{{- $name := include "coord.name" . -}}
+{{- $service := .Values.service | default dict -}}
+{{- if dig "create" true (.Values.serviceAccount | default dict) -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" (include "coord.serviceAccount" .) "annotations" (.Values.serviceAccount).annotations) | nindent 2 }}
 automountServiceAccountToken: false
+{{- end }}
 ---
 # Peer DNS names include unready pods, because servers must connect before any can become ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: coord-peers
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" (print $name "-peers")) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: coord}
+  selector: {{ include "coord.selector" $ }}
   ports:
     - {name: peer, port: 2281, targetPort: peer}
     - {name: client, port: 2181, targetPort: client}
@@ -24,23 +26,36 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" $name "annotations" $service.annotations) | nindent 2 }}
 spec:
-  selector: {app.kubernetes.io/name: coord}
+  {{- with pick $service "type" "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" | include "coord.optional" }}
+  {{- trim . | nindent 2 }}
+  {{- end }}
+  selector: {{ include "coord.selector" $ }}
+  ports:
+    - {name: client, port: 2181, targetPort: client{{ with ($service.nodePorts).client }}, nodePort: {{ int . }}{{ end }}}
+    - {name: http, port: 2381, targetPort: http{{ with ($service.nodePorts).http }}, nodePort: {{ int . }}{{ end }}}
+{{- range $service.aliases }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "coord.metadata" (dict "root" $ "name" .) | nindent 2 }}
+spec:
+  selector: {{ include "coord.selector" $ }}
   ports:
     - {name: client, port: 2181, targetPort: client}
     - {name: http, port: 2381, targetPort: http}
+{{- end }}
 ---
 # Lists the pods that are ready and not being deleted, for the preStop hook.
 apiVersion: v1
 kind: Service
 metadata:
-  name: coord-ready
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" (print $name "-ready")) | nindent 2 }}
 spec:
   clusterIP: None
-  selector: {app.kubernetes.io/name: coord}
+  selector: {{ include "coord.selector" $ }}
   ports:
     - {name: http, port: 2381, targetPort: http}
 ---
@@ -49,13 +64,12 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: coord-cluster
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" (print $name "-cluster")) | nindent 2 }}
 data:
   replicas: {{ .Values.replicas | quote }}
   initial: >-
     {{- range $n := until (int .Values.replicas) }}
-    {{- $host := printf "coord-%d.coord-peers" $n }}
+    {{- $host := printf "%s-%d.%s-peers" $name $n $name }}
     {{ add1 $n }}={{ $host }}:2281/{{ $host }}:2181/{{ $host }}:2381{{ if lt (add1 $n) (int $.Values.replicas) }},{{ end }}
     {{- end }}
   wait_for_quorum.py: |
@@ -65,26 +79,24 @@ data:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: coord}
+    matchLabels: {{ include "coord.selector" $ }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: coord}
+    matchLabels: {{ include "coord.selector" $ }}
   policyTypes: [Ingress]
   ingress:
     - from:
         - podSelector:
-            matchLabels: {app.kubernetes.io/name: coord}
+            matchLabels: {{ include "coord.selector" $ }}
       ports:
         - {protocol: TCP, port: peer}
     - ports:
@@ -94,10 +106,9 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: coord
-  labels: {app.kubernetes.io/name: coord}
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
 spec:
-  serviceName: coord-peers
+  serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
   # Bootstrap needs all servers, so a pod cannot wait for the previous one to be ready.
   podManagementPolicy: Parallel
@@ -111,27 +122,30 @@ spec:
     whenDeleted: Retain
     whenScaled: Retain
   selector:
-    matchLabels: {app.kubernetes.io/name: coord}
+    matchLabels: {{ include "coord.selector" $ }}
   template:
     metadata:
       # The alerts select job="coord". The usual pod scrape configuration copies pod labels; in a
       # PodMonitor, set `jobLabel: job`.
-      labels: {app.kubernetes.io/name: coord, job: coord}
-      {{- if not .Values.tls.enabled }}
-      # These work only without TLS, because they cannot name a client certificate.
-      annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "2381"
-        prometheus.io/path: /metrics
+      {{- $labels := merge (dict "job" "coord") (.Values.podLabels | default dict) }}
+      {{- /* The default cluster has no such label: to the alerts, a relabelled cluster has vanished. */}}
+      {{- if ne $name "coord" }}
+      {{- $labels = set $labels "coord_cluster" $name }}
       {{- end }}
+      {{- $scrape := dict }}
+      {{- if not .Values.tls.enabled }}
+      # The annotations work only without TLS, because they cannot name a client certificate.
+      {{- $scrape = dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" "prometheus.io/path" "/metrics" }}
+      {{- end }}
+      {{- include "coord.metadata" (dict "root" $ "labels" $labels "annotations" (mergeOverwrite $scrape (.Values.podAnnotations | default dict))) | nindent 6 }}
     spec:
-      serviceAccountName: coord
+      serviceAccountName: {{ include "coord.serviceAccount" . | toYaml }}
       terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
-      {{- include "coord.podSecurity" . | nindent 6 }}
-      {{- pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "affinity" "topologySpreadConstraints" | include "coord.optional" | trim | nindent 6 }}
+      {{- include "coord.pod" . | nindent 6 }}
+      {{- include "coord.placement" . | nindent 6 }}
       containers:
         - name: coord
-          image: {{ .Values.image }}
+          image: {{ include "coord.image" (list . .Values.image) }}
           imagePullPolicy: {{ .Values.imagePullPolicy }}
           # The server id is the pod ordinal plus one. The image listens on IPv4 only, because a
           # kernel may lack IPv6. A pod with an IPv6 address listens on [::], which accepts both.
@@ -143,52 +157,14 @@ spec:
               if [ -e /etc/coord/tls/tls.crt ]; then export COORD_TLS_DIR=/etc/coord/tls; fi;
               case "$POD_IPS" in *:*) export COORD_NODE_CLIENT="[::]:${COORD_NODE_CLIENT##*:}"
               COORD_NODE_PEER="[::]:${COORD_NODE_PEER##*:}" COORD_NODE_HTTP="[::]:${COORD_NODE_HTTP##*:}";; esac;
-              for name in coord coord-peers "$HOSTNAME.coord-peers"; do
+              for name in {{ $name }}{{ range $service.aliases }} {{ . }}{{ end }} {{ $name }}-peers "$HOSTNAME.{{ $name }}-peers"; do
               for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
               export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
               exec env --block-signal=HUP timeout --foreground --kill-after=30 0
               coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
-              --advertise-peer "$HOSTNAME.coord-peers:2281"
-              --advertise-client "$HOSTNAME.coord-peers:2181"
-          env:
-            - name: COORD_CLUSTER_INITIAL
-              valueFrom: {configMapKeyRef: {name: coord-cluster, key: initial}}
-            - name: NAMESPACE
-              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            - name: POD_IPS
-              valueFrom: {fieldRef: {fieldPath: status.podIPs}}
-            - name: CLUSTER_DOMAIN
-              value: {{ .Values.clusterDomain }}
-            # Add an Ingress's name here. The command adds the Service's and the pod's DNS names.
-            - name: COORD_NODE_HTTP_NAMES
-              value: {{ prepend .Values.extraNames "localhost" | join "," }}
-            # The volume also holds history, the log and snapshots. Raise both together.
-            - name: COORD_STORAGE_QUOTA_BYTES
-              value: {{ .Values.storage.quota | quote }}
-            # Curator would replace its connect string with names that resolve only in this namespace.
-            - name: COORD_ZOOKEEPER_PUBLISH_ADDRESSES
-              value: "false"
-            # Has no effect while TLS is required.
-            - name: COORD_PEERS_INSECURE
-              value: "true"
-            {{- $given := list }}
-            {{- range .Values.env }}{{ $given = append $given .name }}{{ end }}
-            {{- if not (has "COORD_LOCAL_TRUST_LOOPBACK" $given) }}
-            # Behind a mesh sidecar, every client has a loopback address.
-            - name: COORD_LOCAL_TRUST_LOOPBACK
-              value: "false"
-            {{- end }}
-            # Commands run with `kubectl exec` connect to this socket, which makes them operators.
-            - name: COORD_LOCAL_SOCKET
-              value: /tmp/coord.sock
-            {{- if .Values.tls.enabled }}
-            # For commands run with `kubectl exec`, as well as the server.
-            - name: COORD_TLS_DIR
-              value: /etc/coord/tls
-            {{- end }}
-            {{- with .Values.env }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+              --advertise-peer "$HOSTNAME.{{ $name }}-peers:2281"
+              --advertise-client "$HOSTNAME.{{ $name }}-peers:2181"
+          {{- include "coord.env" (list (include "coord.serverEnv" .) .Values.env) | nindent 10 }}
           ports:
             - {name: client, containerPort: 2181}
             - {name: peer, containerPort: 2281}
@@ -222,21 +198,62 @@ spec:
             - {name: cluster, mountPath: /etc/coord/cluster, readOnly: true}
             # No subPath: renewed certificates must reach the running server.
             - {name: tls, mountPath: /etc/coord/tls, readOnly: true}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: cluster
-          configMap: {name: coord-cluster}
+          configMap: {name: {{ $name }}-cluster}
         - name: tls
-          secret: {secretName: {{ .Values.tls.secret }}, optional: {{ not .Values.tls.enabled }}, defaultMode: 288}  # 0440
+          secret: {secretName: {{ include "coord.tlsSecret" . }}, optional: {{ not .Values.tls.enabled }}, defaultMode: 288}  # 0440
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
-        labels: {app.kubernetes.io/name: coord}
+        labels: {{ include "coord.selector" $ }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
+
+{{- define "coord.serverEnv" }}
+{{- $name := include "coord.name" . }}
+- name: COORD_CLUSTER_INITIAL
+  valueFrom: {configMapKeyRef: {name: {{ $name }}-cluster, key: initial}}
+- name: NAMESPACE
+  valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+- name: POD_IPS
+  valueFrom: {fieldRef: {fieldPath: status.podIPs}}
+- name: CLUSTER_DOMAIN
+  value: {{ .Values.clusterDomain | quote }}
+# The command adds the Services' and the pod's DNS names.
+- name: COORD_NODE_HTTP_NAMES
+  value: {{ prepend .Values.extraNames "localhost" | join "," | quote }}
+# The volume also holds history, the log and snapshots. Raise both together.
+- name: COORD_STORAGE_QUOTA_BYTES
+  value: {{ .Values.storage.quota | quote }}
+# Curator would replace its connect string with names that resolve only in this namespace.
+- name: COORD_ZOOKEEPER_PUBLISH_ADDRESSES
+  value: "false"
+# Has no effect while TLS is required.
+- name: COORD_PEERS_INSECURE
+  value: "true"
+# Behind a mesh sidecar, every client has a loopback address.
+- name: COORD_LOCAL_TRUST_LOOPBACK
+  value: "false"
+# Commands run with `kubectl exec` connect to this socket, which makes them operators.
+- name: COORD_LOCAL_SOCKET
+  value: /tmp/coord.sock
+{{- if .Values.tls.enabled }}
+# For commands run with `kubectl exec`, as well as the server.
+- name: COORD_TLS_DIR
+  value: /etc/coord/tls
+{{- end }}
+{{- end }}

@@ -1,0 +1,225 @@
+"""Rules that hold for every object of the Helm chart, however its values adapt it."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+pytestmark = pytest.mark.needs("helm")
+
+ROOT = Path(__file__).parents[2]
+CHART = ROOT / "deploy" / "helm" / "coord"
+ALL_OBJECTS = (
+    "tls.issuerRef.name=ca,monitoring.podMonitor=true,monitoring.rules=true,restorePods={0,1},"
+    "backup.schedule=@hourly,backup.remote=s3:bucket,backup.serviceAccount.create=true"
+)
+"""Enables every object and container, so that the rules below cover them."""
+IDS = {"runAsUser", "runAsGroup", "fsGroup"}
+
+
+def render(values, *, chart=CHART, release="coord", base=ALL_OBJECTS):
+    """The chart's objects, by kind and name."""
+    command = ["helm", "template", release, chart, "--set", base, "--values", "-"]
+    done = subprocess.run(
+        command, input=json.dumps(values), capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    found = [it for it in yaml.load_all(done.stdout, yaml.CSafeLoader) if it]
+    objects = {(it["kind"], it["metadata"]["name"]): it for it in found}
+    assert len(objects) == len(found)
+    return objects
+
+
+def walk(tree):
+    """Every value in a tree of dictionaries and lists."""
+    yield tree
+    if isinstance(tree, dict | list):
+        for child in tree.values() if isinstance(tree, dict) else tree:
+            yield from walk(child)
+
+
+def having(key, tree):
+    """The dictionaries that have a key. There must be one, or a rule would hold trivially."""
+    found = [it for it in walk(tree) if isinstance(it, dict) and key in it]
+    assert found, key
+    return found
+
+
+def pods(objects):
+    """Every pod and pod template."""
+    return [it for it in having("spec", objects) if "containers" in it["spec"]]
+
+
+def test_a_copy_under_any_release_name_renders_the_same(tmp_path):
+    """Existing releases keep their names. A symbolic link once broke copies."""
+    copy = shutil.copytree(CHART, tmp_path / "coord", symlinks=True)
+    assert render({}, chart=copy, release="other") == render({})
+
+
+def test_reused_values_of_an_earlier_release_render_the_defaults(tmp_path):
+    """With --reuse-values, Helm replaces values.yaml with that of the installed chart."""
+    copy = shutil.copytree(CHART, tmp_path / "coord")
+    shutil.copy(Path(__file__).with_name("values-0.4.0.yaml"), copy / "values.yaml")
+    base = "tls.issuerRef.name=ca,backup.schedule=@hourly,backup.remote=s3:bucket"
+    assert render({}, chart=copy, base=base) == render({}, base=base)
+
+
+def test_every_pod_can_run_where_the_servers_do():
+    """The restore pod could neither pull its image nor reach a tainted node's volume."""
+    placed = {"tolerations": [{"operator": "Exists"}], "nodeSelector": {"pool": "a"}}
+    secrets = {"imagePullSecrets": [{"name": "b"}], "global": {"imagePullSecrets": ["a", "b"]}}
+    objects = render(placed | secrets | {"commonLabels": {"team": "x"}})
+
+    for spec in having("containers", objects):
+        assert placed.items() <= spec.items()
+        assert spec["imagePullSecrets"] == [{"name": "a"}, {"name": "b"}]
+    for it in [*objects.values(), *pods(objects)]:
+        assert it["metadata"]["labels"]["team"] == "x"
+    for field in ("selector", "volumeClaimTemplates"):
+        assert "team" not in json.dumps(objects["StatefulSet", "coord"]["spec"][field])
+
+
+@pytest.mark.parametrize("registry", ["", "old.example/", "localhost:5000/", "new.example/m/"])
+def test_every_image_comes_from_the_global_registry(registry):
+    """It replaces the registry in an image's name."""
+    values = {"image": f"{registry}team/coord:1", "backup": {"rcloneImage": "rclone:1.2"}}
+    objects = render(values | {"global": {"imageRegistry": "new.example/m"}})
+    images = {it["image"] for it in having("image", objects)}
+    assert images == {"new.example/m/team/coord:1", "new.example/m/rclone:1.2"}
+
+
+def test_every_variable_can_be_replaced_and_none_appears_twice():
+    """Server-side apply rejects duplicates."""
+    names = sorted({each["name"] for it in having("env", render({})) for each in it["env"]})
+    env = [{"name": name, "value": "mine"} for name in names]
+    for container in having("env", render({"env": env * 2, "backup": {"env": env}})):
+        assert container["env"] == env
+
+
+@pytest.mark.parametrize(
+    ("values", "ids"),
+    [
+        ({"global": {"compatibility": {"openshift": {"adaptSecurityContext": "force"}}}}, set()),
+        ({"global": {"compatibility": {"openshift": {"adaptSecurityContext": "auto"}}}}, {10001}),
+        ({"podSecurityContext": {"enabled": False}}, set()),
+        ({"podSecurityContext": dict.fromkeys(IDS)}, set()),
+        ({"podSecurityContext": dict.fromkeys(IDS, 1000660000)}, {1000660000}),
+    ],
+)
+def test_no_pod_has_a_fixed_user(values, ids):
+    """The containers stay restricted."""
+    objects = render(values)
+    contexts = [it["securityContext"] for it in having("securityContext", objects)]
+    assert {it[key] for it in contexts for key in IDS & it.keys()} == ids
+    assert all(it["securityContext"]["readOnlyRootFilesystem"] for it in having("image", objects))
+
+
+def test_two_releases_share_nothing():
+    """Neither selects the other's pods, or refers to its Secrets, volumes or hosts."""
+    first, second = render({}), render({"fullnameOverride": "on"})
+    assert not first.keys() & second.keys()
+    for name, objects in (("coord", first), ("on", second)):
+        selectors = [it["matchLabels"] for it in having("matchLabels", objects)]
+        selectors += [it["spec"]["selector"] for it in objects.values() if it["kind"] == "Service"]
+        for selector in selectors:
+            everyone = pods([first, second])
+            selected = [
+                it for it in everyone if selector.items() <= it["metadata"]["labels"].items()
+            ]
+            assert selected == pods(objects["StatefulSet", name])
+        assert all(it["labelSelector"] for it in having("topologyKey", objects))
+
+    (label,) = second["PodMonitor", "on"]["spec"]["podTargetLabels"]
+    assert pods(second["StatefulSet", "on"])[0]["metadata"]["labels"][label] == "on"
+    del second["PrometheusRule", "on"]
+    assert re.findall(r"coord-[\w-]+", json.dumps(list(second.values()))) == ["coord-backup-on"]
+
+
+@pytest.mark.parametrize("text", ["true", "007", "*a, b: {{ .Values }} #'\"\\é", "a\n---\nb: c\n"])
+def test_user_text_stays_text(text):
+    """Only the text differs from what a plain word renders."""
+
+    def rendered(word):
+        notes = {"z": word}
+        pod = {
+            "podLabels": notes,
+            "podAnnotations": notes,
+            "env": [{"name": "A", "value": word}],
+            "extraVolumes": [{"name": "a", "secret": {"secretName": word}}],
+            "extraVolumeMounts": [{"name": "a", "mountPath": word}],
+            "serviceAccount": {"annotations": notes},
+        }
+        values = pod | {
+            "backup": pod | {"claim": word},
+            "commonAnnotations": {"y": word},
+            "service": {"annotations": notes},
+            "storage": {"className": word, "quota": word},
+            "tls": {"secret": word},
+            "extraNames": [word],
+            "clusterDomain": word,
+            "priorityClassName": word,
+        }
+        return json.dumps(list(render(values).values()))
+
+    assert rendered(text) == rendered("PLAIN").replace("PLAIN", json.dumps(text)[1:-1])
+
+
+def test_an_alias_is_an_internal_service_whose_name_the_servers_accept():
+    """Only the client Service is exposed outside."""
+    service = {"aliases": ["zk"], "type": "NodePort", "nodePorts": {"client": "30181"}}
+    objects = render({"service": service})
+    assert objects["Service", "zk"]["spec"] == render({})["Service", "coord"]["spec"]
+    assert [(it["port"], it["nodePort"]) for it in having("nodePort", objects)] == [(2181, 30181)]
+
+    names = {"zk", "zk.default", "zk.default.svc", "zk.default.svc.cluster.local"}
+    assert names <= set(objects["Certificate", "coord"]["spec"]["dnsNames"])
+    (server,) = having("image", objects["StatefulSet", "coord"])
+    script = server["args"][0].partition("exec ")[0] + 'printf %s "$COORD_NODE_HTTP_NAMES"'
+    env = {"NAMESPACE": "default", "CLUSTER_DOMAIN": "cluster.local"}
+    accepted = subprocess.check_output([*server["command"], script], env=env, text=True)
+    assert names <= set(accepted.split(","))
+
+
+@pytest.mark.needs("helm", "kubernetes_validate")
+def test_the_manuals_examples_take_effect_and_are_valid(tmp_path):
+    """Each text of an example appears in the objects, and their service accounts exist."""
+    page = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
+    base = "backup.schedule=@hourly,backup.claim=backups"
+    distinct = set()
+    for example in map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", page)):
+        objects = render(example, base=base)
+        texts = [json.dumps(it) for it in objects.values()]
+        distinct.update(texts)
+        for word in {it for it in walk(example) if isinstance(it, str)} - {"force"}:
+            assert word in "".join(texts)
+        used = {it["serviceAccountName"] for it in having("serviceAccountName", objects)}
+        assert used == {name for kind, name in objects if kind == "ServiceAccount"}
+
+    assert distinct
+    file = tmp_path / "objects.yaml"
+    file.write_text("\n---\n".join(sorted(distinct)))
+    subprocess.run([sys.executable, "-m", "kubernetes_validate", "--strict", file], check=True)
+
+
+def test_the_reference_lists_exactly_the_values_of_the_schema():
+    """The schema in turn rejects a key of values.yaml that it lacks."""
+    schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
+
+    def keys(node, path):
+        if "$ref" in node:
+            node = schema["definitions"][node["$ref"].rpartition("/")[2]]
+        if "properties" not in node or (path and path[-1].endswith("SecurityContext")):
+            yield ".".join(path)
+        for name, child in node.get("properties", {}).items():
+            yield from keys(child, [*path, name])
+
+    page = (ROOT / "docs" / "reference" / "chart.md").read_text(encoding="utf-8")
+    listed = re.findall(r"`(.+?)`", "".join(re.findall(r"(?m)^\| (`[^|]+)", page)))
+    assert sorted(listed) == sorted(keys(schema, []))
