@@ -46,8 +46,17 @@ metadata:
   name: coord
 automountServiceAccountToken: false
 ---
-# The cluster's size is not in the pod template, so that scaling restarts no pod. Both
-# `replicas` and `initial` must match the StatefulSet's replicas.
+# The leader's pod records the cluster's id here. No data is declared, so that applying or rolling
+# back this object keeps the record.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  labels:
+    app.kubernetes.io/name: coord
+  name: coord-state
+---
+# These settings are not in the pod template, so that changing them restarts no pod. `coord pod`
+# takes the size from the StatefulSet. Without it, `replicas` and `initial` must match that size.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -55,6 +64,7 @@ metadata:
     app.kubernetes.io/name: coord
   name: coord-cluster
 data:
+  bootstrap: ""
   replicas: "3"
   initial: >-
     1=coord-0.coord-peers:2281/coord-0.coord-peers:2181/coord-0.coord-peers:2381,
@@ -67,6 +77,9 @@ data:
     ordinal even if a lower one is down, and it ignores the disruption budget. OrderedReady is no
     remedy, because the first pod cannot become ready alone. The controller does wait for a terminating
     pod, so this hook pauses the rollout. Without the quorum at stake, it returns in a few seconds.
+
+    A pod beyond the StatefulSet's replicas does not come back, so it waits until it has been removed.
+    This file also reaches running pods of earlier releases, so it uses only the standard library.
     """
 
     import http.client
@@ -92,6 +105,19 @@ data:
             return {}
         finally:
             connection.close()
+
+
+    def verdict() -> str:
+        """What `coord pod` says about this pod: stop, stay, restart or unknown."""
+        try:
+            with socket.socket(socket.AF_UNIX) as connection:
+                connection.settimeout(30)
+                connection.connect("/tmp/pod.sock")  # noqa: S108 (the pod's own volume)
+                return connection.recv(64).decode() or "unknown"
+        except FileNotFoundError:
+            return "restart"  # The pod runs `coord serve` alone.
+        except OSError:
+            return "unknown"
 
 
     def checks(body: dict[str, Any]) -> dict[str, bool]:
@@ -132,16 +158,33 @@ data:
         """Return once the other servers have a majority, or there is no quorum to protect."""
         needed_s, has_logged, safe_s = time.monotonic(), False, None
         while time.monotonic() - needed_s < PATIENCE_S:
+            told = verdict()
+            if told == "stop":
+                return
+            if told == "stay":
+                needed_s, safe_s = time.monotonic(), None
+                time.sleep(1)
+                continue
             # The ConfigMap's number is only for a server that does not tell. A change takes a minute
             # to reach a pod, and never reaches one that is being deleted.
             here = readiness(own[0])
             replicas = here.get("voters") or replicas
-            others = [readiness(it) for it in (addresses("peers") or set()) - set(own)]
+            pods = addresses("peers")
+            # Nobody can stand in for a single voter. An uninstall deletes the Role and the Services.
+            if here.get("voters") == 1 or (told == "unknown" and pods == set()):
+                return
+            if told == "unknown":
+                # Other deleted pods may never come back, so count only those that are not deleted.
+                pods = addresses("ready")
+            others = [readiness(it) for it in (pods or set()) - set(own)]
             ready = ready_voters(here, others)
             if ready > replicas // 2:
                 # A server stays ready for a moment after it has begun to fall behind.
                 safe_s = time.monotonic() if safe_s is None else safe_s
-                if time.monotonic() - safe_s >= max(it.get("lag_limit_ms", 0) for it in others) / 1_000:
+                steady_s = max(it.get("lag_limit_ms", 0) for it in others) / 1_000
+                if told == "unknown":
+                    needed_s, steady_s = time.monotonic(), PATIENCE_S
+                if time.monotonic() - safe_s >= steady_s:
                     return
                 time.sleep(0.25)  # Less than an election timeout, for which a silence is reported.
                 continue
@@ -170,6 +213,29 @@ data:
             os.environ["POD_IPS"].split(","),
             Path("/proc/1/fd/2"),
         )
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/name: coord
+  name: coord
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [coord], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [coord-cluster], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [coord-state], verbs: [get, patch]}
+  # A Role covers only its own namespace. The pods stop at once when that is deleted.
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: coord
+  name: coord
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: coord}
+subjects:
+  - {kind: ServiceAccount, name: coord}
 ---
 # Peer DNS names include unready pods, because servers must connect before any can become ready.
 apiVersion: v1
@@ -284,6 +350,7 @@ spec:
           # kernel may lack IPv6. A pod with an IPv6 address listens on [::], which accepts both.
           # The long grace period is for the preStop hook: `timeout` sets no time limit, but kills
           # a server that is still running 30 s after a signal. SIGHUP must not start that timer.
+          # Images up to 0.4.0 lack `coord pod`, and exit with 2 for an unknown command.
           command: ["/bin/sh", "-c"]
           args:
             - >-
@@ -293,8 +360,13 @@ spec:
               for name in coord coord-peers "$HOSTNAME.coord-peers"; do
               for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
               export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
+              run="coord serve";
+              if coord pod --help >/dev/null 2>&1; [ $? != 2 ]; then
+              run="coord pod run coord --account /etc/coord/account --hook-socket /tmp/pod.sock --";
+              else echo '{"level":"warning","event":"this image is too old to follow replicas or the bootstrap values"}';
+              if [ -s /etc/coord/cluster/bootstrap ]; then run="$run --join"; fi; fi;
               exec env --block-signal=HUP timeout --foreground --kill-after=30 0
-              coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
+              $run --json-logs --id "$((${HOSTNAME##*-} + 1))"
               --advertise-peer "$HOSTNAME.coord-peers:2281"
               --advertise-client "$HOSTNAME.coord-peers:2181"
           env:
@@ -367,6 +439,7 @@ spec:
             - {name: cluster, mountPath: /etc/coord/cluster, readOnly: true}
             # No subPath: renewed certificates must reach the running server.
             - {name: tls, mountPath: /etc/coord/tls, readOnly: true}
+            - {name: account, mountPath: /etc/coord/account, readOnly: true}
       volumes:
         - name: cluster
           configMap: {name: coord-cluster}
@@ -374,6 +447,13 @@ spec:
           secret: {secretName: "coord-tls", optional: true, defaultMode: 288}  # 0440
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI:
+                  items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -107,13 +107,22 @@ def test_scaling_restarts_no_pod():
     """The membership changes while all servers run."""
     three, five = (render(f"replicas={n}")["StatefulSet", "coord"]["spec"] for n in (3, 5))
     assert three | {"replicas": 5} == five
+    declared = "replicas=1,bootstrap.backup.file=a,bootstrap.backup.claim=gone"
+    assert render(declared)["StatefulSet", "coord"]["spec"] == three | {"replicas": 1}
 
 
 @pytest.mark.needs("helm")
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ("replicas=4", "must be 3 or 5"),
+        ("replicas=4", "must be 1, 3 or 5"),
+        ("replicas=three", "must be 1, 3 or 5"),
+        ("replicas=null", "must be 1, 3 or 5"),
+        ("bootstrap.backup.claim=backups", "needs a file"),
+        ("bootstrap.backup.file=a", "either a claim or a remote"),
+        ("bootstrap.backup.file=a,bootstrap.zookeeper=zk", "not both"),
+        ("bootstrap.zookeeper=zk,managed=false", "need managed"),
+        ("bootstrap.replaces=yes", "replaces"),
         ("backup.schedule=@daily", "backup.claim or backup.remote"),
         ("backup.claim=backups", "need backup.schedule"),
         ("backup.schedule=@daily,backup.remote=bucket/coord", "REMOTE:PATH"),
@@ -154,7 +163,7 @@ DOWN = {}
 REPAIRED_S = 1_000
 
 
-def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
+def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, told=None):
     """When the hook returns, on a simulated clock. All servers are up from REPAIRED_S.
 
     ``state_at`` gives the pod's own checks, and the other pods' or None if DNS fails. ``more``
@@ -181,6 +190,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
         return body | more(address) if checks else {}
 
     hook.time = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+    hook.verdict = lambda: told(sum(slept)) if told else "restart"
     hook.addresses = addresses
     hook.readiness = readiness
     hook.wait(replicas, ["own"], log)
@@ -276,3 +286,31 @@ def test_an_election_does_not_release_a_waiting_pod(tmp_path):
         return UP, [DELETED if 103 <= now_s < 135 else UP]
 
     assert stop_time(3, state_at, tmp_path / "log") == REPAIRED_S
+
+
+@pytest.mark.parametrize("own", [UP, NO_LEADER])
+def test_a_surplus_pod_stays_until_it_is_told_to_stop(own, tmp_path):
+    """Going from three to one, each deleted pod sees a majority of other ready servers."""
+
+    def told(now_s):
+        return "stay" if now_s < 500 else "stop"
+
+    assert stop_time(3, lambda _s: (own, [UP, DELETED]), tmp_path / "log", told=told) == 500
+
+
+@pytest.mark.parametrize(
+    ("others", "waits"), [([UP, DELETED], True), ([UP, UP], False), ([DELETED] * 2, False)]
+)
+def test_without_the_api_deleted_pods_do_not_count_on_each_other(others, waits, tmp_path):
+    """Even while DNS has not noticed their deletion. A rollout and an uninstall still end."""
+
+    def state_at(now_s):
+        return UP, [UP, UP] if now_s < 30 else others
+
+    stopped_s = stop_time(3, state_at, tmp_path / "log", told=lambda _s: "unknown")
+    assert (stopped_s >= REPAIRED_S) == waits
+
+
+def test_a_single_server_stops_at_once(tmp_path):
+    """Its Service has already dropped it, so waiting would only lengthen the outage."""
+    assert stop_time(1, lambda _s: (UP, []), tmp_path / "log", voters=1) == 0

@@ -18,7 +18,8 @@ ROOT = Path(__file__).parents[2]
 CHART = ROOT / "deploy" / "helm" / "coord"
 ALL_OBJECTS = (
     "tls.issuerRef.name=ca,monitoring.podMonitor=true,monitoring.rules=true,restorePods={0,1},"
-    "backup.schedule=@hourly,backup.remote=s3:bucket,backup.serviceAccount.create=true"
+    "backup.schedule=@hourly,backup.remote=s3:bucket,backup.serviceAccount.create=true,"
+    "bootstrap.backup.file=a.snapshot,bootstrap.backup.remote=s3:bucket"
 )
 """Enables every object and container, so that the rules below cover them."""
 IDS = {"runAsUser", "runAsGroup", "fsGroup"}
@@ -133,7 +134,8 @@ def test_two_releases_share_nothing():
             selected = [
                 it for it in everyone if selector.items() <= it["metadata"]["labels"].items()
             ]
-            assert selected == pods(objects["StatefulSet", name])
+            (app,) = selector.values()
+            assert selected == pods(objects["StatefulSet" if app == name else "Deployment", app])
         assert all(it["labelSelector"] for it in having("topologyKey", objects))
 
     (label,) = second["PodMonitor", "on"]["spec"]["podTargetLabels"]

@@ -296,7 +296,7 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     address at which it listens, which is every one."""
     image = (ROOT / "Dockerfile").read_text(encoding="utf-8")
     manifest = MANIFESTS.read_text(encoding="utf-8")
-    started = re.search(r" coord (serve(?:.*\n)+?) +env:", manifest)
+    started = re.search(r" \$run ((?:.*\n)+?) +env:", manifest)
     initial_members = re.search(r"initial: >-\n((?: +\d=.*\n)+)", manifest)
     assert started is not None
     assert initial_members is not None
@@ -305,7 +305,7 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     arguments = " ".join(started[1].split())
     shown = accepted(
         *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-3"),
-        *("sh", "-c", f"{sys.executable} -m coord config show {arguments.removeprefix('serve')}"),
+        *("sh", "-c", f"{sys.executable} -m coord config show {arguments}"),
     )
     assert re.search(r"node.advertise_peer +coord-3.coord-peers:2281", shown)
     assert re.search(r"node.advertise_client +coord-3.coord-peers:2181", shown)
@@ -326,7 +326,9 @@ def test_a_pod_listens_on_its_address_families(addresses: str, host: str) -> Non
         source = next(iter(each.get("valueFrom", {}).values()), {})
         key = source.get("fieldPath") or source.get("key")
         environment[each["name"]] = fields[key] if key else each["value"]
-    script = container["args"][0].replace("coord serve", f"{sys.executable} -m coord config show")
+    script = container["args"][0].replace(
+        "$run --json-logs", f"{sys.executable} -m coord config show"
+    )
     shown = accepted(
         *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-0"),
         *(*container["command"], script),
@@ -348,7 +350,7 @@ def test_sighup_does_not_start_a_pods_kill_timer(tmp_path: Path) -> None:
         "sigwait({SIGTERM})\n"
         "raise SystemExit(1 if sigtimedwait({SIGHUP}, 0.2) else 7)\n"
     )
-    script = container["args"][0].replace("coord serve", f"{sys.executable} {server}")
+    script = container["args"][0].replace("$run --json-logs", f"{sys.executable} {server}")
     command = ["env", "HOSTNAME=coord-0", *container["command"], script]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as pod:
         pod.stdout.readline()

@@ -77,8 +77,13 @@ def next_step(
     ``pods`` are the members that belong to the StatefulSet. Others, such as an observer at another
     site, are left alone.
     """
-    if not replicas:
+    if not replicas or not own.is_up:
         return None
+    if not own.members:
+        return Blocked(
+            "this server has no data yet, and waits for a leader to add it. If most volumes are"
+            ' lost, see "Restore over existing data" in docs/operations/kubernetes.md'
+        )
     if not own.leader:
         return _stranded(own, replicas, pods)
     if own.leader != own.id:

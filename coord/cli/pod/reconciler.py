@@ -115,7 +115,7 @@ class Reconciler:
             self._say("cannot record that the cluster exists", error)
 
     async def _resize(self, own: NodeView) -> float:
-        pods = {it.id for it in own.members if it.peer == self._server.member(it.id).peer}
+        pods = {it.id for it in own.members if self._server.is_pod(it)}
         replicas = await self._api.replicas()
         step = plan.next_step(own, replicas, pods, {})
         if step is None:
@@ -127,7 +127,7 @@ class Reconciler:
             pods &= {it.id for it in own.members}
             step = plan.next_step(own, replicas, pods, probes)
         if isinstance(step, Blocked):
-            level = logging.INFO if own.leader else logging.WARNING
+            level = logging.INFO if own.leader or not own.members else logging.WARNING
             self._say("the membership differs from replicas", step.reason, level)
         elif isinstance(step, Step) and replicas == await self._api.replicas():
             if refusal := await self._server.take(step):

@@ -15,7 +15,7 @@ from coord.cli.pod.plan import Probe, Step
 from coord.config import Config
 from coord.config.parsers import InitialMember
 from coord.model import requests
-from coord.model.status_views import NodeView
+from coord.model.status_views import MemberView, NodeView
 from coord_client.hosts import SOCKET_PREFIX
 
 COORD: Final = (sys.executable, "-m", "coord")
@@ -101,6 +101,10 @@ class Server:
             for it in (first.peer, first.client, first.http)
         )
         return listed.get(server) or InitialMember(server, peer, client, http)
+
+    def is_pod(self, member: MemberView) -> bool:
+        """Whether a member has the host name of its id's pod, with or without a domain."""
+        return member.peer.split(".")[0] == self.member(member.id).peer.split(".")[0]
 
     def initial(self, size: int) -> str:
         """The value of ``--initial`` for a cluster of this size."""

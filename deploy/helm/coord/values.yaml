@@ -13,8 +13,24 @@ imagePullPolicy: IfNotPresent
 # Such as [{name: my-registry}].
 imagePullSecrets: []
 
-# 3 or 5. To change it later, change the membership first: see "Scale" in the manual.
+# 1, 3 or 5. The pods add or remove members when it changes. 0 stops the cluster.
 replicas: 3
+
+# The data that a new cluster starts with. These values never affect a cluster that has data.
+bootstrap:
+  # A backup's file name, and either a PersistentVolumeClaim or an rclone remote that holds it.
+  backup: {file: "", claim: "", remote: ""}
+  # The connect string of a running ZooKeeper.
+  zookeeper: ""
+  # More options for `coord restore` or `coord import zookeeper`, such as [--exclude=/old].
+  args: []
+  # The id of a cluster whose volumes are all lost. The waiting pods log it.
+  replaces: ""
+
+# If false, the pods do not use the Kubernetes API, and you change the membership yourself.
+managed: true
+# If false, you provide the Role that managed pods need.
+rbac: {create: true}
 
 tls:
   # Require mutual TLS on all ports. If false, the servers still use the Secret if it exists.

@@ -4,6 +4,9 @@ With podManagementPolicy Parallel, the StatefulSet controller updates the pod wi
 ordinal even if a lower one is down, and it ignores the disruption budget. OrderedReady is no
 remedy, because the first pod cannot become ready alone. The controller does wait for a terminating
 pod, so this hook pauses the rollout. Without the quorum at stake, it returns in a few seconds.
+
+A pod beyond the StatefulSet's replicas does not come back, so it waits until it has been removed.
+This file also reaches running pods of earlier releases, so it uses only the standard library.
 """
 
 import http.client
@@ -29,6 +32,19 @@ def readiness(address: str) -> dict[str, Any]:
         return {}
     finally:
         connection.close()
+
+
+def verdict() -> str:
+    """What `coord pod` says about this pod: stop, stay, restart or unknown."""
+    try:
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.settimeout(30)
+            connection.connect("/tmp/pod.sock")  # noqa: S108 (the pod's own volume)
+            return connection.recv(64).decode() or "unknown"
+    except FileNotFoundError:
+        return "restart"  # The pod runs `coord serve` alone.
+    except OSError:
+        return "unknown"
 
 
 def checks(body: dict[str, Any]) -> dict[str, bool]:
@@ -69,16 +85,33 @@ def wait(replicas: int, own: list[str], log: Path) -> None:
     """Return once the other servers have a majority, or there is no quorum to protect."""
     needed_s, has_logged, safe_s = time.monotonic(), False, None
     while time.monotonic() - needed_s < PATIENCE_S:
+        told = verdict()
+        if told == "stop":
+            return
+        if told == "stay":
+            needed_s, safe_s = time.monotonic(), None
+            time.sleep(1)
+            continue
         # The ConfigMap's number is only for a server that does not tell. A change takes a minute
         # to reach a pod, and never reaches one that is being deleted.
         here = readiness(own[0])
         replicas = here.get("voters") or replicas
-        others = [readiness(it) for it in (addresses("peers") or set()) - set(own)]
+        pods = addresses("peers")
+        # Nobody can stand in for a single voter. An uninstall deletes the Role and the Services.
+        if here.get("voters") == 1 or (told == "unknown" and pods == set()):
+            return
+        if told == "unknown":
+            # Other deleted pods may never come back, so count only those that are not deleted.
+            pods = addresses("ready")
+        others = [readiness(it) for it in (pods or set()) - set(own)]
         ready = ready_voters(here, others)
         if ready > replicas // 2:
             # A server stays ready for a moment after it has begun to fall behind.
             safe_s = time.monotonic() if safe_s is None else safe_s
-            if time.monotonic() - safe_s >= max(it.get("lag_limit_ms", 0) for it in others) / 1_000:
+            steady_s = max(it.get("lag_limit_ms", 0) for it in others) / 1_000
+            if told == "unknown":
+                needed_s, steady_s = time.monotonic(), PATIENCE_S
+            if time.monotonic() - safe_s >= steady_s:
                 return
             time.sleep(0.25)  # Less than an election timeout, for which a silence is reported.
             continue

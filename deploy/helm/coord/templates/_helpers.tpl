@@ -25,6 +25,27 @@ because the selector of an existing StatefulSet cannot change.
 {{ $account.name | default (ternary (include "coord.name" .) "default" (dig "create" true $account)) }}
 {{- end }}
 
+{{- define "coord.backupAccount" -}}
+{{- $account := .Values.backup.serviceAccount | default dict -}}
+{{ $account.name | default (ternary "" (print (include "coord.name" .) "-backup") (not $account.create)) }}
+{{- end }}
+
+{{/* Empty if the pods do not use the Kubernetes API. */}}
+{{- define "coord.managed" -}}
+{{ if ne (toString .Values.managed) "false" }}true{{ end }}
+{{- end }}
+
+{{/* The bootstrap values that are set, as JSON. Empty if there are none. */}}
+{{- define "coord.bootstrap" -}}
+{{- $set := dict }}
+{{- range $key, $value := .Values.bootstrap }}
+{{- if and $value (or (ne $key "backup") (values $value | compact)) }}
+{{- $set = set $set $key $value }}
+{{- end }}
+{{- end }}
+{{- with $set }}{{ toJson . }}{{ end }}
+{{- end }}
+
 {{/* The alert CoordBackupOld finds the CronJobs of all clusters by this prefix. */}}
 {{- define "coord.cronJob" -}}
 {{- $name := include "coord.name" . -}}

@@ -1,16 +1,15 @@
 {{- $name := include "coord.name" . -}}
 {{- $backup := .Values.backup }}
-{{- if $backup.schedule -}}
 {{- $app := print $name "-backup" }}
-{{- $account := ($backup.serviceAccount).name }}
-{{- if ($backup.serviceAccount).create }}
-{{- $account = $account | default $app -}}
+{{- $account := include "coord.backupAccount" . }}
+{{- if and ($backup.serviceAccount).create (or $backup.schedule ((.Values.bootstrap).backup).file) -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "coord.metadata" (dict "root" $ "name" $account "app" $app "annotations" $backup.serviceAccount.annotations) | nindent 2 }}
 automountServiceAccountToken: false
 {{- end }}
+{{- if $backup.schedule }}
 ---
 # A job succeeds only if its backup was verified and stored, so the alert CoordBackupOld reads this
 # CronJob's lastSuccessfulTime.
@@ -86,7 +85,7 @@ spec:
 {{- define "coord.backupEnv" }}
 {{- $name := include "coord.name" . }}
 - name: COORD_HOSTS
-  value: {{ $name }}-0.{{ $name }}-peers,{{ $name }}-1.{{ $name }}-peers,{{ $name }}-2.{{ $name }}-peers
+  value: {{ $name }}-0.{{ $name }}-peers{{ if ne (int .Values.replicas) 1 }},{{ $name }}-1.{{ $name }}-peers,{{ $name }}-2.{{ $name }}-peers{{ end }}
 - name: COORD_AUTH
   valueFrom: {secretKeyRef: {name: {{ $name }}-backup-token, key: token}}
 {{- if .Values.tls.enabled }}

@@ -1,21 +1,26 @@
 {{- $name := include "coord.name" . -}}
-{{- $wanted := int .Values.replicas }}
-{{- if not (has $wanted (list 3 5)) }}
-{{- fail (printf "replicas must be 3 or 5, not %v" .Values.replicas) }}
+{{- /* As text, because `int` would turn a typing mistake into 0. */}}
+{{- if not (has (toString .Values.replicas) (list "0" "1" "3" "5")) }}
+{{- fail (printf "replicas must be 1, 3 or 5, or 0 to stop the cluster, not %v" .Values.replicas) }}
 {{- end }}
 
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $running := int .spec.replicas }}
-{{- if not $running }}
-{{- fail "the StatefulSet is scaled to 0. Finish any restore and scale it back with kubectl first" }}
-{{- else if ne $running $wanted }}
-{{- $steps := printf "run `kubectl scale statefulset/%s --replicas=%d`" $name $wanted }}
-{{- if gt $running $wanted }}
-{{- $steps = printf "run `coord member remove ID` for each id above %d, then %s and set the removed pods' volumes aside" $wanted $steps }}
-{{- else }}
-{{- $steps = printf "%s, then `coord member add ID` and `coord member promote ID` for each id above %d" $steps $running }}
+{{- with include "coord.bootstrap" . | default "{}" | fromJson }}
+{{- if not (include "coord.managed" $) }}
+{{- fail "the bootstrap values need managed=true" }}
 {{- end }}
-{{- fail (printf "replicas is %d, but the StatefulSet has %d, and the chart does not change the membership. Set replicas=%d, or first %s. See \"Scale\" in docs/operations/kubernetes.md" $wanted $running $running $steps) }}
+{{- if and .backup .zookeeper }}
+{{- fail "set bootstrap.backup or bootstrap.zookeeper, not both" }}
+{{- end }}
+{{- if and .args (not (or .backup .zookeeper)) }}
+{{- fail "bootstrap.args needs bootstrap.backup or bootstrap.zookeeper" }}
+{{- end }}
+{{- with .backup }}
+{{- if or (not .file) (eq (empty .claim) (empty .remote)) }}
+{{- fail "bootstrap.backup needs a file, and either a claim or a remote" }}
+{{- end }}
+{{- if and .remote (not (regexMatch "^[^/]+:" .remote)) }}
+{{- fail "bootstrap.backup.remote must have the form REMOTE:PATH, such as s3:my-bucket/coord" }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -32,7 +37,7 @@
 {{- fail "tls.issuerRef needs tls.enabled=true" }}
 {{- end }}
 
-{{- with regexFind "-(peers|ready|backup|restore|prometheus)$" $name }}
+{{- with regexFind "-(peers|ready|backup|bootstrap|restore|prometheus)$" $name }}
 {{- fail (printf "fullnameOverride must not end in %s, which the chart appends to the names of other clusters" .) }}
 {{- end }}
 
@@ -43,7 +48,7 @@
 {{- end }}
 
 {{- range .Values.extraVolumes }}
-{{- if has .name (list "data" "tmp" "cluster" "tls") }}
+{{- if has .name (list "data" "tmp" "cluster" "tls" "account") }}
 {{- fail (printf "extraVolumes: the chart already has a volume named %s" .name) }}
 {{- end }}
 {{- end }}
@@ -55,7 +60,7 @@
 
 {{- with .Values.service }}
 {{- range .aliases }}
-{{- if has . (list $name (print $name "-peers") (print $name "-ready")) }}
+{{- if has . (list $name (print $name "-peers") (print $name "-ready") (print $name "-bootstrap")) }}
 {{- fail (printf "service.aliases: the chart already has a Service named %s" .) }}
 {{- end }}
 {{- end }}

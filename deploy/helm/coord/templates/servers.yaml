@@ -1,5 +1,6 @@
 {{- $name := include "coord.name" . -}}
 {{- $service := .Values.service | default dict -}}
+{{- $managed := include "coord.managed" . -}}
 {{- if dig "create" true (.Values.serviceAccount | default dict) -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -7,6 +8,37 @@ metadata:
   {{- include "coord.metadata" (dict "root" $ "name" (include "coord.serviceAccount" .) "annotations" (.Values.serviceAccount).annotations) | nindent 2 }}
 automountServiceAccountToken: false
 {{- end }}
+{{- if and $managed (dig "create" true (.Values.rbac | default dict)) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
+rules:
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ toYaml $name }}], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-cluster], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-state], verbs: [get, patch]}
+  # A Role covers only its own namespace. The pods stop at once when that is deleted.
+  - {apiGroups: [""], resources: [namespaces], verbs: [get]}
+  {{- if ((.Values.bootstrap).backup).file }}
+  - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [{{ $name }}-bootstrap], verbs: [get, patch]}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ toYaml $name }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ include "coord.serviceAccount" . | toYaml }}}
+{{- end }}
+---
+# The leader's pod records the cluster's id here. No data is declared, so that applying or rolling
+# back this object keeps the record.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "coord.metadata" (dict "root" $ "name" (print $name "-state")) | nindent 2 }}
 ---
 # Peer DNS names include unready pods, because servers must connect before any can become ready.
 apiVersion: v1
@@ -59,18 +91,20 @@ spec:
   ports:
     - {name: http, port: 2381, targetPort: http}
 ---
-# The cluster's size is not in the pod template, so that scaling restarts no pod. Both
-# `replicas` and `initial` must match the StatefulSet's replicas.
+# These settings are not in the pod template, so that changing them restarts no pod. `coord pod`
+# takes the size from the StatefulSet. Without it, `replicas` and `initial` must match that size.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "coord.metadata" (dict "root" $ "name" (print $name "-cluster")) | nindent 2 }}
 data:
-  replicas: {{ .Values.replicas | quote }}
+  bootstrap: {{ include "coord.bootstrap" . | quote }}
+  {{- $size := int .Values.replicas | default 3 }}
+  replicas: {{ quote $size }}
   initial: >-
-    {{- range $n := until (int .Values.replicas) }}
+    {{- range $n := until $size }}
     {{- $host := printf "%s-%d.%s-peers" $name $n $name }}
-    {{ add1 $n }}={{ $host }}:2281/{{ $host }}:2181/{{ $host }}:2381{{ if lt (add1 $n) (int $.Values.replicas) }},{{ end }}
+    {{ add1 $n }}={{ $host }}:2281/{{ $host }}:2181/{{ $host }}:2381{{ if lt (add1 $n) $size }},{{ end }}
     {{- end }}
   wait_for_quorum.py: |
     {{- .Files.Get "files/wait_for_quorum.py" | trim | nindent 4 }}
@@ -151,6 +185,7 @@ spec:
           # kernel may lack IPv6. A pod with an IPv6 address listens on [::], which accepts both.
           # The long grace period is for the preStop hook: `timeout` sets no time limit, but kills
           # a server that is still running 30 s after a signal. SIGHUP must not start that timer.
+          # Images up to 0.4.0 lack `coord pod`, and exit with 2 for an unknown command.
           command: ["/bin/sh", "-c"]
           args:
             - >-
@@ -160,8 +195,15 @@ spec:
               for name in {{ $name }}{{ range $service.aliases }} {{ . }}{{ end }} {{ $name }}-peers "$HOSTNAME.{{ $name }}-peers"; do
               for suffix in "" ".$NAMESPACE" ".$NAMESPACE.svc" ".$NAMESPACE.svc.$CLUSTER_DOMAIN"; do
               export COORD_NODE_HTTP_NAMES="$COORD_NODE_HTTP_NAMES,$name$suffix"; done; done;
+              run="coord serve";
+              {{- if $managed }}
+              if coord pod --help >/dev/null 2>&1; [ $? != 2 ]; then
+              run="coord pod run {{ $name }} --account /etc/coord/account --hook-socket /tmp/pod.sock --";
+              else echo '{"level":"warning","event":"this image is too old to follow replicas or the bootstrap values"}';
+              if [ -s /etc/coord/cluster/bootstrap ]; then run="$run --join"; fi; fi;
+              {{- end }}
               exec env --block-signal=HUP timeout --foreground --kill-after=30 0
-              coord serve --json-logs --id "$((${HOSTNAME##*-} + 1))"
+              $run --json-logs --id "$((${HOSTNAME##*-} + 1))"
               --advertise-peer "$HOSTNAME.{{ $name }}-peers:2281"
               --advertise-client "$HOSTNAME.{{ $name }}-peers:2181"
           {{- include "coord.env" (list (include "coord.serverEnv" .) .Values.env) | nindent 10 }}
@@ -198,6 +240,9 @@ spec:
             - {name: cluster, mountPath: /etc/coord/cluster, readOnly: true}
             # No subPath: renewed certificates must reach the running server.
             - {name: tls, mountPath: /etc/coord/tls, readOnly: true}
+            {{- if $managed }}
+            - {name: account, mountPath: /etc/coord/account, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -208,6 +253,15 @@ spec:
           secret: {secretName: {{ include "coord.tlsSecret" . }}, optional: {{ not .Values.tls.enabled }}, defaultMode: 288}  # 0440
         - name: tmp
           emptyDir: {medium: Memory, sizeLimit: 64Mi}
+        {{- if $managed }}
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI:
+                  items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]
+        {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
