@@ -106,7 +106,7 @@ def _stranded(own: NodeView, replicas: int, pods: Collection[int]) -> Blocked | 
     # The status of a joint configuration does not list the voter that is leaving.
     size = f"to {max(gone) | 1}" if gone else "to its previous value"
     return Blocked(
-        f"there is no quorum, and some voters have no pod. If this lasts, set replicas back {size},"
+        f"there is no quorum. If this lasts after you have lowered replicas, set it back {size},"
         " wait until the pods are ready, and then lower it again"
     )
 

@@ -1,5 +1,7 @@
 """The rules by which pods resize a cluster, stop, and create a cluster."""
 
+from __future__ import annotations
+
 import runpy
 from dataclasses import replace
 from pathlib import Path

@@ -1,5 +1,7 @@
 """Real ``coord pod`` processes, with TLS and required logins, against a fake Kubernetes API."""
 
+from __future__ import annotations
+
 import json
 import shutil
 import socket
