@@ -224,6 +224,8 @@ def test_a_backup_job_is_late_from_its_last_success_or_its_creation(tmp_path: Pa
     cases = [
         ([created + "-200000+0", succeeded + "0+0", second], "CoordBackupOld"),
         (['kube_cronjob_created{cronjob="postgres-backup"} -100000+0'], None),
+        (['coord_backup_first_attempt_timestamp_seconds{job="node"} 0+0'], None),
+        (['coord_backup_first_attempt_timestamp_seconds{job="node"} -100000+0'], "CoordBackupOld"),
         ([created + "0+0"], None),
         ([created + "-100000+0"], "CoordBackupOld"),
         ([created + "-200000+0", succeeded + "0+0"], None),

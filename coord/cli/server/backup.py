@@ -108,9 +108,13 @@ def backup_command(
       74  FILE exists or cannot be written
       78  --hosts names servers of different clusters
     """
+    if metrics_file is not None:
+        if file == "-":
+            raise click.UsageError(
+                "--metrics-file needs a file or directory: - cannot be read back"
+            )
+        backup_files.export_first_attempt(metrics_file, time.time())
     dest = _destination(file, is_series=every_s is not None or keep is not None, force=force)
-    if dest is None and metrics_file is not None:
-        raise click.UsageError("--metrics-file needs a file or directory: - cannot be read back")
     reporter = Progress(is_quiet=target.as_json)
     job = _Job(target, dest, keep, force, allow_stale, reporter, metrics_file)
     try:

@@ -164,6 +164,21 @@ def export_time(file: Path, backup: Backup, wall_s: float) -> None:
     replace_file(file, text.encode(), mode=0o644)
 
 
+def export_first_attempt(file: Path, wall_s: float) -> None:
+    """Create ``file`` if it is missing, so that an alert can notice that no backup ever succeeds.
+
+    An error must not prevent the backup. ``export_time`` raises it afterwards.
+    """
+    name = "coord_backup_first_attempt_timestamp_seconds"
+    text = (
+        f"# HELP {name} Unix time of the first attempt, until a backup succeeds.\n"
+        f"# TYPE {name} gauge\n{name} {int(wall_s)}\n"
+    )
+    with suppress(OSError):
+        if not file.exists():
+            replace_file(file, text.encode(), mode=0o644)
+
+
 def _remove_abandoned(directory: Path) -> None:
     """Remove the drafts that SIGKILL or a power failure left behind."""
     with suppress(OSError):

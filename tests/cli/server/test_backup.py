@@ -94,6 +94,17 @@ def test_the_metrics_file_has_the_time_of_the_last_good_backup(cluster, tmp_path
     assert file.read_text() == "earlier"
 
 
+def test_the_metrics_file_shows_that_no_backup_has_succeeded(cluster, tmp_path, monkeypatch):
+    """Without a file, CoordBackupOld stayed silent about backups that had never worked."""
+    file = tmp_path / "coord.prom"
+    monkeypatch.setattr(backup_files, "_sync", full_disk)
+    assert run(cluster, tmp_path / "a", "--metrics-file", file).exit_code == 74
+
+    (family,) = text_string_to_metric_families(file.read_text())
+    assert family.name == "coord_backup_first_attempt_timestamp_seconds"
+    assert [it.value for it in family.samples] == [pytest.approx(file.stat().st_mtime, abs=3_600)]
+
+
 def full_disk(_fd):
     """Fail as a flush to a full disk does."""
     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -152,12 +152,13 @@ groups:
           summary: "some servers accept certificates that others have revoked"
           description: "Copy the current revocation list to every server. coord_tls_revoked_certificates shows which lack it."
 
-      # The first metric comes from `coord backup --metrics-file`. The others come from
+      # The first two metrics come from `coord backup --metrics-file`. The others come from
       # kube-state-metrics; a CronJob that has never succeeded counts from its creation.
       - alert: CoordBackupOld
         expr: >-
           time() - max by (cluster, coord_cluster, namespace, kubernetes_namespace, cronjob) (
             coord_backup_last_success_timestamp_seconds
+            or coord_backup_first_attempt_timestamp_seconds
             or kube_cronjob_status_last_successful_time{cronjob=~"coord-backup(-.+)?"}
             or kube_cronjob_created{cronjob=~"coord-backup(-.+)?"}
           ) > 26 * 3600
