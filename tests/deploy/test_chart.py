@@ -42,8 +42,10 @@ def test_the_manifests_are_what_the_chart_generates(tmp_path):
         return {(it["kind"], it["metadata"]["name"]): it for it in found if it}
 
     assert run(DEPLOY / "helm" / "generate.sh", tmp_path).returncode == 0
-    for name in ("kubernetes/coord.yaml", "prometheus/podmonitor.yaml"):
+    for name in ("kubernetes/coord.yaml", "kubernetes/restore.yaml", "prometheus/podmonitor.yaml"):
         assert objects(DEPLOY / name) == objects(tmp_path / name)
+    alerts = "helm/coord/files/alerts.yml"
+    assert (DEPLOY / alerts).read_bytes() == (tmp_path / alerts).read_bytes()
 
 
 def test_the_manifest_keeps_the_immutable_fields_of_earlier_releases():
@@ -105,13 +107,22 @@ def test_scaling_restarts_no_pod():
     """The membership changes while all servers run."""
     three, five = (render(f"replicas={n}")["StatefulSet", "coord"]["spec"] for n in (3, 5))
     assert three | {"replicas": 5} == five
+    declared = "replicas=1,bootstrap.backup.file=a,bootstrap.backup.claim=gone"
+    assert render(declared)["StatefulSet", "coord"]["spec"] == three | {"replicas": 1}
 
 
 @pytest.mark.needs("helm")
 @pytest.mark.parametrize(
     ("values", "message"),
     [
-        ("replicas=4", "must be 3 or 5"),
+        ("replicas=4", "must be 1, 3 or 5"),
+        ("replicas=three", "must be 1, 3 or 5"),
+        ("replicas=null", "must be 1, 3 or 5"),
+        ("bootstrap.backup.claim=backups", "needs a file"),
+        ("bootstrap.backup.file=a", "either a claim or a remote"),
+        ("bootstrap.backup.file=a,bootstrap.zookeeper=zk", "not both"),
+        ("bootstrap.zookeeper=zk,managed=false", "need managed"),
+        ("bootstrap.replaces=yes", "replaces"),
         ("backup.schedule=@daily", "backup.claim or backup.remote"),
         ("backup.claim=backups", "need backup.schedule"),
         ("backup.schedule=@daily,backup.remote=bucket/coord", "REMOTE:PATH"),
@@ -125,6 +136,15 @@ def test_scaling_restarts_no_pod():
         ("tls.enabled=null", "enabled"),
         ("terminationGracePeriodSeconds=null", "terminationGracePeriodSeconds"),
         ("backup.schedule=@daily,backup.claim=backups,backup.keep=0", "keep"),
+        ("fullnameOverride=coord-backup", "must not end in -backup"),
+        ("fullnameOverride=My.Cluster", "fullnameOverride"),
+        ("podLabels.job=mine", "label job cannot be set"),
+        ("extraVolumes[0].name=data", "already has a volume"),
+        ("service.aliases={coord-peers}", "already has a Service"),
+        ("service.aliases={two words}", "aliases"),
+        ("service.nodePorts.client=30181", "need service.type"),
+        ("service.type=NodePort,service.loadBalancerClass=inner", "need service.type"),
+        ("global.imageRegistry=https://registry.example", "imageRegistry"),
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message):
@@ -143,7 +163,7 @@ DOWN = {}
 REPAIRED_S = 1_000
 
 
-def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
+def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, told=None):
     """When the hook returns, on a simulated clock. All servers are up from REPAIRED_S.
 
     ``state_at`` gives the pod's own checks, and the other pods' or None if DNS fails. ``more``
@@ -160,7 +180,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
 
     def addresses(service):
         pods, has_dns = servers()
-        listed = {name for name, it in pods.items() if it is UP or service == "coord-peers"}
+        listed = {name for name, it in pods.items() if it is UP or service == "peers"}
         return listed if has_dns else None
 
     def readiness(address):
@@ -170,6 +190,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}):
         return body | more(address) if checks else {}
 
     hook.time = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+    hook.verdict = lambda: told(sum(slept)) if told else "restart"
     hook.addresses = addresses
     hook.readiness = readiness
     hook.wait(replicas, ["own"], log)
@@ -265,3 +286,31 @@ def test_an_election_does_not_release_a_waiting_pod(tmp_path):
         return UP, [DELETED if 103 <= now_s < 135 else UP]
 
     assert stop_time(3, state_at, tmp_path / "log") == REPAIRED_S
+
+
+@pytest.mark.parametrize("own", [UP, NO_LEADER])
+def test_a_surplus_pod_stays_until_it_is_told_to_stop(own, tmp_path):
+    """Going from three to one, each deleted pod sees a majority of other ready servers."""
+
+    def told(now_s):
+        return "stay" if now_s < 500 else "stop"
+
+    assert stop_time(3, lambda _s: (own, [UP, DELETED]), tmp_path / "log", told=told) == 500
+
+
+@pytest.mark.parametrize(
+    ("others", "waits"), [([UP, DELETED], True), ([UP, UP], False), ([DELETED] * 2, False)]
+)
+def test_without_the_api_deleted_pods_do_not_count_on_each_other(others, waits, tmp_path):
+    """Even while DNS has not noticed their deletion. A rollout and an uninstall still end."""
+
+    def state_at(now_s):
+        return UP, [UP, UP] if now_s < 30 else others
+
+    stopped_s = stop_time(3, state_at, tmp_path / "log", told=lambda _s: "unknown")
+    assert (stopped_s >= REPAIRED_S) == waits
+
+
+def test_a_single_server_stops_at_once(tmp_path):
+    """Its Service has already dropped it, so waiting would only lengthen the outage."""
+    assert stop_time(1, lambda _s: (UP, []), tmp_path / "log", voters=1) == 0

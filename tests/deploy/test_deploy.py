@@ -157,7 +157,7 @@ def _alert_test(series: list[str], alert: str | None) -> dict[str, Any]:
 
 
 @pytest.mark.needs("promtool")
-@pytest.mark.parametrize("label", ["namespace", "kubernetes_namespace", "cluster"])
+@pytest.mark.parametrize("label", ["namespace", "kubernetes_namespace", "cluster", "coord_cluster"])
 def test_a_healthy_cluster_hides_no_outage_of_another(label: str, tmp_path: Path) -> None:
     """The alert names the cluster that failed."""
 
@@ -220,7 +220,12 @@ def test_a_backup_job_is_late_from_its_last_success_or_its_creation(tmp_path: Pa
     """A job that has never succeeded has no time of success."""
     created = 'kube_cronjob_created{cronjob="coord-backup"} '
     succeeded = 'kube_cronjob_status_last_successful_time{cronjob="coord-backup"} '
+    second = 'kube_cronjob_created{cronjob="coord-backup-locks"} -100000+0'
     cases = [
+        ([created + "-200000+0", succeeded + "0+0", second], "CoordBackupOld"),
+        (['kube_cronjob_created{cronjob="postgres-backup"} -100000+0'], None),
+        (['coord_backup_first_attempt_timestamp_seconds{job="node"} 0+0'], None),
+        (['coord_backup_first_attempt_timestamp_seconds{job="node"} -100000+0'], "CoordBackupOld"),
         ([created + "0+0"], None),
         ([created + "-100000+0"], "CoordBackupOld"),
         ([created + "-200000+0", succeeded + "0+0"], None),
@@ -293,7 +298,7 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     address at which it listens, which is every one."""
     image = (ROOT / "Dockerfile").read_text(encoding="utf-8")
     manifest = MANIFESTS.read_text(encoding="utf-8")
-    started = re.search(r" coord (serve(?:.*\n)+?) +env:", manifest)
+    started = re.search(r" \$run ((?:.*\n)+?) +env:", manifest)
     initial_members = re.search(r"initial: >-\n((?: +\d=.*\n)+)", manifest)
     assert started is not None
     assert initial_members is not None
@@ -302,7 +307,7 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     arguments = " ".join(started[1].split())
     shown = accepted(
         *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-3"),
-        *("sh", "-c", f"{sys.executable} -m coord config show {arguments.removeprefix('serve')}"),
+        *("sh", "-c", f"{sys.executable} -m coord config show {arguments}"),
     )
     assert re.search(r"node.advertise_peer +coord-3.coord-peers:2281", shown)
     assert re.search(r"node.advertise_client +coord-3.coord-peers:2181", shown)
@@ -323,7 +328,9 @@ def test_a_pod_listens_on_its_address_families(addresses: str, host: str) -> Non
         source = next(iter(each.get("valueFrom", {}).values()), {})
         key = source.get("fieldPath") or source.get("key")
         environment[each["name"]] = fields[key] if key else each["value"]
-    script = container["args"][0].replace("coord serve", f"{sys.executable} -m coord config show")
+    script = container["args"][0].replace(
+        "$run --json-logs", f"{sys.executable} -m coord config show"
+    )
     shown = accepted(
         *("env", *(f"{name}={value}" for name, value in environment.items()), "HOSTNAME=coord-0"),
         *(*container["command"], script),
@@ -345,7 +352,7 @@ def test_sighup_does_not_start_a_pods_kill_timer(tmp_path: Path) -> None:
         "sigwait({SIGTERM})\n"
         "raise SystemExit(1 if sigtimedwait({SIGHUP}, 0.2) else 7)\n"
     )
-    script = container["args"][0].replace("coord serve", f"{sys.executable} {server}")
+    script = container["args"][0].replace("$run --json-logs", f"{sys.executable} {server}")
     command = ["env", "HOSTNAME=coord-0", *container["command"], script]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as pod:
         pod.stdout.readline()

@@ -1,20 +1,26 @@
-{{- $wanted := int .Values.replicas }}
-{{- if not (has $wanted (list 3 5)) }}
-{{- fail (printf "replicas must be 3 or 5, not %v" .Values.replicas) }}
+{{- $name := include "coord.name" . -}}
+{{- /* As text, because `int` would turn a typing mistake into 0. */}}
+{{- if not (has (toString .Values.replicas) (list "0" "1" "3" "5")) }}
+{{- fail (printf "replicas must be 1, 3 or 5, or 0 to stop the cluster, not %v" .Values.replicas) }}
 {{- end }}
 
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace "coord" }}
-{{- $running := int .spec.replicas }}
-{{- if not $running }}
-{{- fail "the StatefulSet is scaled to 0. Finish any restore and scale it back with kubectl first" }}
-{{- else if ne $running $wanted }}
-{{- $steps := printf "run `kubectl scale statefulset/coord --replicas=%d`" $wanted }}
-{{- if gt $running $wanted }}
-{{- $steps = printf "run `coord member remove ID` for each id above %d, then %s and set the removed pods' volumes aside" $wanted $steps }}
-{{- else }}
-{{- $steps = printf "%s, then `coord member add ID` and `coord member promote ID` for each id above %d" $steps $running }}
+{{- with include "coord.bootstrap" . | default "{}" | fromJson }}
+{{- if not (include "coord.managed" $) }}
+{{- fail "the bootstrap values need managed=true" }}
 {{- end }}
-{{- fail (printf "replicas is %d, but the StatefulSet has %d, and the chart does not change the membership. Set replicas=%d, or first %s. See \"Scale\" in docs/operations/kubernetes.md" $wanted $running $running $steps) }}
+{{- if and .backup .zookeeper }}
+{{- fail "set bootstrap.backup or bootstrap.zookeeper, not both" }}
+{{- end }}
+{{- if and .args (not (or .backup .zookeeper)) }}
+{{- fail "bootstrap.args needs bootstrap.backup or bootstrap.zookeeper" }}
+{{- end }}
+{{- with .backup }}
+{{- if or (not .file) (eq (empty .claim) (empty .remote)) }}
+{{- fail "bootstrap.backup needs a file, and either a claim or a remote" }}
+{{- end }}
+{{- if and .remote (not (regexMatch "^[^/]+:" .remote)) }}
+{{- fail "bootstrap.backup.remote must have the form REMOTE:PATH, such as s3:my-bucket/coord" }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -29,4 +35,40 @@
 
 {{- if and .Values.tls.issuerRef (not .Values.tls.enabled) }}
 {{- fail "tls.issuerRef needs tls.enabled=true" }}
+{{- end }}
+
+{{- with regexFind "-(peers|ready|backup|bootstrap|restore|prometheus)$" $name }}
+{{- fail (printf "fullnameOverride must not end in %s, which the chart appends to the names of other clusters" .) }}
+{{- end }}
+
+{{- range $labels := list .Values.commonLabels .Values.podLabels .Values.backup.podLabels }}
+{{- range $key, $_ := pick ($labels | default dict) "app.kubernetes.io/name" "job" "coord_cluster" }}
+{{- fail (printf "the label %s cannot be set, because the chart's selectors or alerts depend on it" $key) }}
+{{- end }}
+{{- end }}
+
+{{- range .Values.extraVolumes }}
+{{- if has .name (list "data" "tmp" "cluster" "tls" "account") }}
+{{- fail (printf "extraVolumes: the chart already has a volume named %s" .name) }}
+{{- end }}
+{{- end }}
+{{- range .Values.backup.extraVolumes }}
+{{- if has .name (list "backups" "tls") }}
+{{- fail (printf "backup.extraVolumes: the chart already has a volume named %s" .name) }}
+{{- end }}
+{{- end }}
+
+{{- with .Values.service }}
+{{- range .aliases }}
+{{- if has . (list $name (print $name "-peers") (print $name "-ready") (print $name "-bootstrap")) }}
+{{- fail (printf "service.aliases: the chart already has a Service named %s" .) }}
+{{- end }}
+{{- end }}
+{{- $type := .type | default "ClusterIP" }}
+{{- if and (eq $type "ClusterIP") (or (.nodePorts).client (.nodePorts).http .externalTrafficPolicy) }}
+{{- fail "service.nodePorts and service.externalTrafficPolicy need service.type NodePort or LoadBalancer" }}
+{{- end }}
+{{- if and (ne $type "LoadBalancer") (or .loadBalancerClass .loadBalancerIP .loadBalancerSourceRanges) }}
+{{- fail "the service.loadBalancer values need service.type=LoadBalancer" }}
+{{- end }}
 {{- end }}
