@@ -13,7 +13,7 @@ from coord.model.errors import ForeignDataError
 from coord.store.datadir import modes
 from coord.store.datadir.files import REVOKED_FILE
 from coord.store.datadir.open import LOG
-from coord.store.engine.lmdb_kv import sync_directory
+from coord.store.engine.durability import sync_directory
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
 
