@@ -17,7 +17,7 @@ from typing import Any, Literal, NamedTuple
 
 from coord.model.status_views import NodeView
 from coord.model.text import servers_listed
-from coord.node.peers.roster import is_exclusion
+from coord.node.peers.roster import cluster_in_refusal, is_exclusion
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,8 +177,25 @@ def verdict(server: int, own: NodeView, replicas: int, staying: Collection[Probe
     return Verdict.RESTART if server <= replicas else Verdict.STAY
 
 
+def is_needed_after_shrinking(
+    own: NodeView, replicas: int, pods: Collection[int], probes: Mapping[int, Probe]
+) -> bool:
+    """Whether the servers that stay have no ready majority without ``own``, while others leave.
+
+    If the size and the pod template change together, Kubernetes deletes a staying pod along with
+    the surplus ones. Its hook would count on them, while the leader counts on it to remove them.
+    """
+    voters = {it.id for it in own.members if it.voter}
+    staying = {it for it in voters if it <= replicas or it not in pods}
+    if staying in (voters, {own.id}) or not probes.get(own.id, Probe()).ready:
+        return False
+    return not _has_ready_majority(staying, {**probes, own.id: Probe()})
+
+
 def exclusions(own: NodeView) -> dict[int, str]:
-    """The peers that will never accept this server's data directory, each with its reason."""
-    if own.leader or own.role == "waiting":
-        return {}
-    return {it.target: it.error for it in own.link_faults if is_exclusion(it.error)}
+    """The peers that will never accept this server's data directory, each with its reason.
+
+    A server that has a leader is a member, so only the peers of another cluster count.
+    """
+    excludes = cluster_in_refusal if own.leader else is_exclusion
+    return {it.target: it.error for it in own.link_faults if excludes(it.error)}

@@ -20,6 +20,7 @@ from coord.cli.pod.server import Server
 from coord.model.errors import CoordError
 from coord.model.status_views import NodeView
 from coord.node.peers.bootstrap import JOIN_ONLY
+from coord.node.peers.roster import cluster_in_refusal
 
 _IDLE_S: Final = 2.0
 _BUSY_S: Final = 0.25
@@ -77,7 +78,8 @@ class Reconciler:
             return _IDLE_S
         if own.leader:
             self._led_s = time.monotonic()
-        if exclusions := plan.exclusions(own):
+        exclusions = plan.exclusions(own)
+        if any(it.ready for it in (await self._server.probes(exclusions)).values()):
             return await self._rejoin(own, exclusions)
         if own.leader == own.id:
             await self._record(own.cluster)
@@ -115,7 +117,7 @@ class Reconciler:
             self._say("cannot record that the cluster exists", error)
 
     async def _resize(self, own: NodeView) -> float:
-        pods = {it.id for it in own.members if self._server.is_pod(it)}
+        pods = self._pods(own)
         replicas = await self._api.replicas()
         step = plan.next_step(own, replicas, pods, {})
         if step is None:
@@ -151,7 +153,17 @@ class Reconciler:
 
     async def _rejoin(self, own: NodeView, exclusions: dict[int, str]) -> float:
         """Start afresh if a server that is in a quorum keeps refusing this data directory."""
-        if time.monotonic() - self._led_s < _MANUAL_REMOVAL_S:
+        other = max(map(cluster_in_refusal, exclusions.values()))
+        if own.leader and (replaced := (await self._api.declared()).replaces) != own.cluster:
+            # Both have a quorum, so only the operator can tell which data to keep.
+            cause = (
+                f"this pod is in cluster {own.cluster}, and another in {other}. To give up this"
+                f" pod's cluster, set the chart's value bootstrap.replaces={own.cluster}"
+            )
+            if replaced != other:
+                self._say("the pods run two clusters", cause, logging.ERROR)
+            return _IDLE_S
+        if not other and time.monotonic() - self._led_s < _MANUAL_REMOVAL_S:
             cause = "it joins again after a restart or ten minutes, unless replicas is lowered"
             self._say("this server was removed", cause, logging.INFO)
             return _IDLE_S
@@ -159,7 +171,9 @@ class Reconciler:
         if causes := [exclusions[server] for server, it in probes.items() if it.ready]:
             directory = self._server.config.node.dir
             async with self._server.stopped():
-                aside = await asyncio.to_thread(volume.set_aside, directory, own.cluster)
+                aside = await asyncio.to_thread(
+                    volume.set_aside, directory, own.cluster, is_running=not other
+                )
             log.warning("set a former member's data aside", extra={"to": aside, "cause": causes[0]})
         return _BUSY_S
 
@@ -182,7 +196,14 @@ class Reconciler:
         if verdict is Verdict.STAY:
             cause = f"replicas is {self._replicas}"
             self._say("the pod keeps running until its server is removed", cause, logging.INFO)
+        elif plan.is_needed_after_shrinking(own, self._replicas, self._pods(own), staying):
+            cause = "the other servers that stay have no ready majority"
+            self._say("the pod keeps running until the quorum no longer depends on it", cause)
+            return Verdict.STAY
         return verdict
+
+    def _pods(self, own: NodeView) -> set[int]:
+        return {it.id for it in own.members if self._server.is_pod(it)}
 
     def _say(self, event: str, cause: object, level: int = logging.WARNING) -> None:
         """Log a lasting condition now and then, so that it is among the last lines of the log."""

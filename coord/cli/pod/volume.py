@@ -37,11 +37,19 @@ def install(filled: Path, directory: Path) -> None:
     sync_directory(directory.parent)
 
 
-def set_aside(directory: Path, cluster: str) -> Path:
-    """Rename a former member's directory. It displaces only an older one of the same cluster."""
-    aside = directory.with_name(f"{directory.name}.removed-{cluster[:8]}")
-    if aside.exists():
+def set_aside(directory: Path, cluster: str, *, is_running: bool) -> Path:
+    """Rename a former member's directory.
+
+    It displaces an older one only if their cluster ``is_running``. Otherwise that one may be the
+    last copy, and this one empty, because the server has joined another leftover server meanwhile.
+    """
+    name = f"{directory.name}.removed-{cluster[:8]}"
+    aside, number = directory.with_name(name), 1
+    if is_running and aside.exists():
         shutil.rmtree(aside)
+    while aside.exists():
+        number += 1
+        aside = directory.with_name(f"{name}.{number}")
     directory.rename(aside)
     directory.mkdir(modes.DATA_DIRECTORY)
     if (aside / REVOKED_FILE).exists():

@@ -16,7 +16,7 @@ imagePullSecrets: []
 # 1, 3 or 5. The pods add or remove members when it changes. 0 stops the cluster.
 replicas: 3
 
-# The data that a new cluster starts with. These values never affect a cluster that has data.
+# The data that a new cluster starts with. A source never affects a cluster that has data.
 bootstrap:
   # A backup's file name, and either a PersistentVolumeClaim or an rclone remote that holds it.
   backup: {file: "", claim: "", remote: ""}

@@ -9,7 +9,7 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coord.cli.pod import founding
+from coord.cli.pod import founding, plan
 from coord.cli.pod.founding import Declared, Found
 from coord.cli.pod.plan import Blocked, Probe, Step, Verdict, next_step, verdict
 from coord.model.status_views import MemberView, NodeView
@@ -127,6 +127,20 @@ def test_a_surplus_pod_stays_exactly_until_it_is_removed(server, replicas, down,
     assert told(own) == (held if replicas else Verdict.STOP)
     del model.roles[server]
     assert not staying - down or told(replace(own, leader=0)) == Verdict.STOP
+
+
+@given(st.sets(st.sampled_from([1, 2, 3])))
+def test_a_restarting_pod_does_not_count_on_servers_that_leave(down):
+    """Going from five to three with a new pod template deletes three pods at once."""
+    model = Model(dict.fromkeys(ALL, "voter"), 4)
+    model.down = down
+
+    def is_held(server, replicas):
+        probes = {it: Probe.of(model.readyz(it)) for it in range(1, replicas + 1)}
+        return plan.is_needed_after_shrinking(model.view(server), replicas, ALL, probes)
+
+    assert is_held(3, 3) == bool(down and 3 not in down)
+    assert not any([is_held(3, 5), is_held(1, 1), is_held(1, 0)])
 
 
 IDS = st.sampled_from(["", "aa", "bb"])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import socket
 import ssl
@@ -91,8 +92,11 @@ class Pods:
     def wait_ready(self, *servers):
         wait(lambda: all(probe(self.addresses[it][2]).ready for it in servers))
 
+    def log(self, name):
+        return (self.root / f"{name}.log").read_text()
+
     def wait_logged(self, name, text):
-        wait(lambda: text in (self.root / f"{name}.log").read_text())
+        wait(lambda: text in self.log(name))
 
     def recorded(self):
         return self.api.objects["coord-state"].get("data", {}).get("cluster")
@@ -202,3 +206,43 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
     shutil.rmtree(pods.root / "1")
     pods.start(1)
     pods.wait_logged(1, f"bootstrap.replaces={pods.recorded()}")
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_replaced_cluster_that_comes_back_gives_way(pods):
+    """Growing onto its volumes gives it a quorum again."""
+    pods.declare(3)
+    for server in (1, 2, 3):
+        pods.start(server)
+    pods.wait_ready(1, 2, 3)
+    wait(pods.recorded)
+    old = pods.recorded()
+    for server in (1, 2, 3):
+        pods.stop(server)
+    shutil.rmtree(pods.root / "1")
+    pods.declare(1, replaces=old)
+    pods.start(1)
+    wait(lambda: pods.recorded() != old)
+    pods.run(1, "create", "/new", "value")
+
+    pods.declare(3)
+    pods.start(2)
+    pods.start(3)
+    # If the election is slow, a server gives way before it has a leader.
+    wait(lambda: any(re.search("two clusters|data aside", pods.log(it)) for it in (2, 3)))
+    pods.declare(3, replaces=old)
+    wait(lambda: probe(pods.addresses[1][2]).members == {1, 2, 3})
+    pods.wait_ready(2, 3)
+    assert pods.run(3, "get", "/new") == "value"
+    assert len(list(pods.root.glob(f"*/node.removed-{old[:8]}/log"))) == 2
+
+
+@pytest.mark.parametrize(("is_running", "kept"), [(True, ["c"]), (False, ["a", "b", "c"])])
+def test_only_copies_of_a_running_cluster_are_deleted(tmp_path, is_running, kept):
+    """The first copy of an earlier cluster may be the only one with data."""
+    (tmp_path / "node").mkdir()
+    for name in "abc":
+        (tmp_path / "node" / name).touch()
+        volume.set_aside(tmp_path / "node", "ab" * 16, is_running=is_running)
+    assert sorted(it.name for it in tmp_path.glob("node.removed-*/*")) == kept
