@@ -450,7 +450,9 @@ spec:
         - name: account
           projected:
             sources:
-              - serviceAccountToken: {path: token}
+              # The kubelet does not renew the token of a deleted pod, which may wait for a day. The
+              # API server extends exactly this lifetime, which is that of an automounted token.
+              - serviceAccountToken: {path: token, expirationSeconds: 3607}
               - configMap: {name: kube-root-ca.crt}
               - downwardAPI:
                   items: [{path: namespace, fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}}]

@@ -72,6 +72,28 @@ def test_reused_values_of_an_earlier_release_render_the_defaults(tmp_path):
     assert render({}, chart=copy, base=base) == render({}, base=base)
 
 
+@pytest.mark.parametrize(
+    ("values", "is_refused"),
+    [
+        ("replicas=3", True),
+        ("replicas=3,global.ConfigMap.data.cluster=ab,managed=false", True),
+        ("replicas=3,global.ConfigMap.data.cluster=ab", False),
+        ("replicas=3,global.StatefulSet.status.readyReplicas=0", False),
+        ("replicas=5", False),
+        ("replicas=0", False),
+    ],
+)
+def test_helm_does_not_shrink_a_cluster_whose_pods_cannot_follow(tmp_path, values, is_refused):
+    """Values stand in for the objects that Helm would look up."""
+    checks = shutil.copytree(CHART, tmp_path / "coord") / "templates" / "checks.yaml"
+    stand_in = r"$.Values.global.\1 | default dict "
+    checks.write_text(re.sub(r'lookup "\S+" "(\w+)"[^}]+', stand_in, checks.read_text()))
+    running = "global.StatefulSet.spec.replicas=5,global.StatefulSet.status.readyReplicas=5"
+    command = ["helm", "template", tmp_path / "coord", "--set", running, "--set", values]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert bool(done.returncode) == ("Keep replicas=5" in done.stderr) == is_refused
+
+
 def test_every_pod_can_run_where_the_servers_do():
     """The restore pod could neither pull its image nor reach a tainted node's volume."""
     placed = {"tolerations": [{"operator": "Exists"}], "nodeSelector": {"pool": "a"}}

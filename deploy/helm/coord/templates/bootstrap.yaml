@@ -28,7 +28,8 @@ spec:
         - name: download
           image: {{ include "coord.image" (list . $backup.rcloneImage) }}
           {{- $from := print (regexReplaceAll "([^:/])$" $source.remote "${1}/") $source.file }}
-          args: [copyto, --verbose, --config=, {{ quote $from }}, {{ print "/backups/" $source.file | quote }}]
+          # In a bucket, rclone takes a missing file for an empty directory, and would succeed.
+          args: [copyto, --verbose, --config=, --ignore-times, --error-on-no-transfer, {{ quote $from }}, {{ print "/backups/" $source.file | quote }}]
           envFrom:
             - secretRef: {name: {{ $name }}-backup-rclone, optional: true}
           {{- include "coord.env" (list "[]" $backup.env) | nindent 10 }}

@@ -4,6 +4,20 @@
 {{- fail (printf "replicas must be 1, 3 or 5, or 0 to stop the cluster, not %v" .Values.replicas) }}
 {{- end }}
 
+{{- /*
+Pods that run `coord serve` alone would leave voters behind. Only `coord pod` records the cluster.
+`helm template` finds nothing here, so no object may depend on these lookups.
+*/}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $name }}
+{{- $wanted := int $.Values.replicas }}
+{{- if and $wanted (lt $wanted (int .spec.replicas)) (.status).readyReplicas }}
+{{- $state := lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-state") }}
+{{- if not (and (include "coord.managed" $) ($state.data).cluster) }}
+{{- fail (printf "replicas is %d, but the StatefulSet has %d, and its pods do not remove members by themselves. Keep replicas=%[2]d until they run this release with managed=true. Or first run `coord member remove ID` for each id above %[1]d, and then `kubectl scale statefulset/%[3]s --replicas=%[1]d`" $wanted (int .spec.replicas) $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- with include "coord.bootstrap" . | default "{}" | fromJson }}
 {{- if not (include "coord.managed" $) }}
 {{- fail "the bootstrap values need managed=true" }}
