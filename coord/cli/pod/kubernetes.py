@@ -49,6 +49,11 @@ class Kubernetes:
         found = await self._call("api", f"/configmaps/{self.name}-cluster")
         return Declared.of(json.loads(found["data"].get("bootstrap") or "{}"))
 
+    async def deployed_replicas(self) -> int:
+        """The size in the chart's values, which ``kubectl scale`` does not change."""
+        found = await self._call("api", f"/configmaps/{self.name}-cluster")
+        return int(found["data"]["replicas"])
+
     async def recorded(self) -> str:
         """The id of the cluster that last had a leader here, or "" if none has formed."""
         found = await self._call("api", f"/configmaps/{self.name}-state")

@@ -30,6 +30,7 @@ _REPEAT_S: Final = 60.0
 _MANUAL_REMOVAL_S: Final = 600.0
 """How long a server that was removed while it ran stays out. An operator who removes it by hand
 gets this long to lower the replicas."""
+_MANUAL_GROWTH_S: Final = 60.0
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +46,7 @@ class Reconciler:
         self._ready_since_s: dict[int, float] = {}
         self._led_s = self._recorded_s = -math.inf
         self._said_s: dict[tuple[str, str], float] = {}
+        self._due_s: dict[Step, float] = {}
         self._replicas: int | None = None
         """The size that the last verdict was based on."""
 
@@ -121,6 +123,7 @@ class Reconciler:
         replicas = await self._api.replicas()
         step = plan.next_step(own, replicas, pods, {})
         if step is None:
+            self._due_s.clear()
             return _IDLE_S
         if own.leader:
             probes = await self._steady(pods)
@@ -128,6 +131,8 @@ class Reconciler:
             own = await self._server.status()
             pods &= {it.id for it in own.members}
             step = plan.next_step(own, replicas, pods, probes)
+        if isinstance(step, Step) and await self._is_left_to_operator(step, replicas):
+            step = Blocked(f"waiting a minute for `coord member {step.action} {step.server}`")
         if isinstance(step, Blocked):
             level = logging.INFO if own.leader or not own.members else logging.WARNING
             self._say("the membership differs from replicas", step.reason, level)
@@ -137,6 +142,16 @@ class Reconciler:
             else:
                 log.info("scaling", extra={**step._asdict(), "replicas": replicas})
         return _BUSY_S if own.leader else _IDLE_S
+
+    async def _is_left_to_operator(self, step: Step, replicas: int) -> bool:
+        """Scripts for release 0.4.0 add the members themselves, and would fail if the pods were
+        faster. They begin with ``kubectl scale`` or, for a restore, by setting ``cluster.join``."""
+        if step.action not in ("add", "promote"):
+            return False
+        now_s = time.monotonic()
+        if now_s >= self._due_s.setdefault(step, now_s + _MANUAL_GROWTH_S):
+            return False
+        return self._server.config.cluster.join or replicas != await self._api.deployed_replicas()
 
     async def _steady(self, servers: set[int]) -> dict[int, Probe]:
         """Probes in which a server is ready only if it has been so throughout its lag limit. It

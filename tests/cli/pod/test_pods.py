@@ -62,7 +62,8 @@ class Pods:
 
     def declare(self, replicas, **bootstrap):
         self.api.objects["coord"] = {"spec": {"replicas": replicas}}
-        self.api.objects["coord-cluster"] = {"data": {"bootstrap": json.dumps(bootstrap)}}
+        data = {"bootstrap": json.dumps(bootstrap), "replicas": str(replicas)}
+        self.api.objects["coord-cluster"] = {"data": data}
 
     def spawn(self, name, *arguments):
         with (self.root / f"{name}.log").open("w") as log:
@@ -246,3 +247,20 @@ def test_only_copies_of_a_running_cluster_are_deleted(tmp_path, is_running, kept
         (tmp_path / "node" / name).touch()
         volume.set_aside(tmp_path / "node", "ab" * 16, is_running=is_running)
     assert sorted(it.name for it in tmp_path.glob("node.removed-*/*")) == kept
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_script_can_still_add_members_after_kubectl_scale(pods):
+    """These are the steps of release 0.4.0. Once the values agree, the pods do the rest."""
+    pods.declare(1)
+    pods.start(1)
+    pods.wait_ready(1)
+    pods.api.objects["coord"]["spec"]["replicas"] = 3
+    pods.start(2)
+    for action in ("add", "promote"):
+        pods.wait_logged(1, f"coord member {action} 2")
+        pods.run(1, "member", action, 2)
+    pods.start(3)
+    pods.declare(3)
+    pods.wait_ready(1, 2, 3)
