@@ -227,7 +227,7 @@ lint: $(VENV)/.has-test
 	@$(BIN)/lint-imports --no-cache
 
 # What Windows refuses to run: see POSIX_COMMANDS in coord/cli/root.py.
-POSIX_COMMANDS := ^coord/cli/(agent/(?!services)|dev/|locks/|migrate/|mirror/|server/(?!config))
+POSIX_COMMANDS := ^coord/cli/(agent/(?!services)|dev/|locks/|migrate/|mirror/|pod/|server/(?!config))
 
 types: $(VENV)/.has-test
 	@$(BIN)/mypy

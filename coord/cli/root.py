@@ -123,7 +123,7 @@ EXTRA_OF_MODULE: Final = {
 POSIX_MODULES: Final = frozenset({"fcntl", "grp", "pwd", "resource", "termios"})
 POSIX_COMMANDS: Final = frozenset({
     "agent", "compact", "cron", "dev", "dns", "elect", "export", "handover", "import", "lock",
-    "mirror", "register", "render", "repair", "restore", "serve", "verify", "vip",
+    "mirror", "pod", "register", "render", "repair", "restore", "serve", "verify", "vip",
 })  # fmt: skip
 
 
