@@ -235,7 +235,7 @@ class Look:
             return None
         queue = queue_of(listed[0])
         yield from self._load(join(path, HOLDER))
-        holder = self._holder(path)
+        holder, is_held = self._holder(path), self.exists(join(path, HOLDER))
         told = []
         for name in queue[: WAITERS_TOLD_MAX + 1]:
             if child := (yield from self.child(path, name)):
@@ -245,6 +245,7 @@ class Look:
         waiters = [it for it in told if it["session"] not in not_waiting]
         return {
             "path": path,
+            "held": is_held,
             "holder": holder,
             "waiters": waiters[:WAITERS_TOLD_MAX],
             "waiting": len(queue) - (len(told) - len(waiters)),
@@ -437,6 +438,7 @@ _HOLDER: Final = obj({
 })  # fmt: skip
 _LOCK_QUEUE: Final = {
     "path": PATH,
+    "held": FLAG,
     "holder": or_null(_HOLDER),
     "waiters": array(obj(ENTRY)),
     "waiting": COUNT,

@@ -368,3 +368,13 @@ def test_a_reset_waits_for_the_running_scan(visit, root):
     next_of(page, held).continue_()
     row(page, "/app/newer").wait_for()
     assert not held
+
+
+def test_a_lock_with_an_unreadable_holder_is_not_free(visit, root):
+    """It is shown as free once it is released."""
+    with root.lock("/app/lock"):
+        root.set_acl("/app/lock/holder", [Acl(31, "digest", digest_of("root:toor"))])
+        row = visit("viewer").get_by_role("row").filter(has_text="/app/lock")
+        row.get_by_text("hidden by your permissions").wait_for()
+        assert "free" not in row.inner_text()
+    row.get_by_text("free").wait_for()

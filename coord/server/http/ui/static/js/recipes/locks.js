@@ -40,7 +40,7 @@ function usage({ permits, holders, holding }) {
 }
 
 function holds(title, entries, [verb, none, waiter]) {
-  const rows = entries.map(({ path, holder, waiters, waiting }) =>
+  const rows = entries.map(({ path, held, holder, waiters, waiting }) =>
     h(
       "tr",
       {},
@@ -48,8 +48,8 @@ function holds(title, entries, [verb, none, waiter]) {
       h(
         "td",
         {},
-        holder
-          ? [badge(verb, "good"), " ", holderOf(holder)]
+        held
+          ? [badge(verb, "good"), " ", holder ? holderOf(holder) : h("span.muted", {}, "a client hidden by your permissions")]
           : badge(none, "doubt"),
       ),
       h("td", {}, holder ? when(holder.since_ms) : ""),
