@@ -69,9 +69,12 @@ async def read_past(
     recursive: bool,
     on_page: Callable[[int], None],
     until: int = 0,
+    *,
+    deletes: bool = False,
 ) -> Past:
-    """``on_page`` gets the number of znodes so far. Raises CompactedError, NoAuthError."""
-    scope = {"path": path, "recursive": recursive, "until": until}
+    """``on_page`` gets the number of znodes so far. With ``deletes``, only deleted znodes are read,
+    and ``then`` is the state at the last delete. Raises CompactedError, NoAuthError."""
+    scope = {"path": path, "recursive": recursive, "until": until, "deletes": deletes}
     cursor: dict[str, int] | None = {"since": moment.revision, "time_ms": moment.time_ms}
     past = Past()
     while cursor is not None:
@@ -87,10 +90,12 @@ async def read_past(
         past.descendants_changed |= page["descendants_changed"]
         past.first_change = past.first_change or page.get("first_change", 0)
         for row in page["znodes"]:
-            known = past.znodes.get(row["path"]) or Changed(
-                _state(row["then"]), _state(row["now"]), row["acl_changed"], 0, row["parent_perms"]
-            )
-            past.znodes[row["path"]] = known._replace(counter=max(known.counter, row["counter"]))
+            known = past.znodes.get(row["path"])
+            if known and not deletes:
+                znode = known._replace(counter=max(known.counter, row["counter"]))
+            else:
+                znode = with_delete(known, _changed(row))
+            past.znodes[row["path"]] = znode
         for parent, row in page["parents"].items():
             if state := _state(row):
                 past.parents.setdefault(parent, state)
@@ -98,6 +103,14 @@ async def read_past(
         position = page["next"]
         cursor = position and {"since": position[0], "skip": position[1], "until": past.until}
     return past
+
+
+def with_delete(known: Changed | None, deleted: Changed) -> Changed:
+    """Prefer the state of ``deleted``, unless it is ephemeral and so cannot be restored."""
+    if known is None:
+        return deleted
+    is_kept = known.then and deleted.then and deleted.then.mode.is_ephemeral
+    return (known if is_kept else deleted)._replace(counter=max(known.counter, deleted.counter))
 
 
 async def read_current(
@@ -140,6 +153,11 @@ async def revision_before_deletes(
 def never_existed(path: str, past: Past) -> NoNodeError:
     """The error for a missing znode that ``past`` does not list. Its path is probably mistyped."""
     return NoNodeError(f"{path} does not exist, and has not existed since revision {past.since}")
+
+
+def _changed(row: dict[str, Any]) -> Changed:
+    then, now = _state(row["then"]), _state(row["now"])
+    return Changed(then, now, row["acl_changed"], row["counter"], row["parent_perms"])
 
 
 def _state(row: dict[str, Any] | None) -> State | None:

@@ -150,7 +150,11 @@ def changed_since(
         )
     if since > until:
         raise BadArgumentsError(f"revision {since} does not exist yet; the latest is {until}")
-    kind = _SinglePage if arguments.get("single") else _Page
+    kind: type[_Page] = _Page
+    if arguments.get("single"):
+        kind = _SinglePage
+    elif arguments.get("deletes"):
+        kind = _DeletesPage
     page = kind(reader, history, root, bool(arguments.get("recursive")), who, can_load)
     if first_delete := _number(arguments, "first_delete"):
         with suppress(BudgetSpentError):
@@ -161,7 +165,7 @@ def changed_since(
     return {
         "since": since,
         "until": until,
-        "znodes": list(page.znodes.values()),
+        "znodes": page.rows,
         "parents": page.parents,
         "descendants_changed": page.descendants_changed,
         "first_change": page.first_change,
@@ -267,7 +271,9 @@ class _Page:
         who: authorization.Who,
         can_load: bool,
     ) -> None:
+        self.rows: list[dict[str, Any]] = []
         self.znodes: dict[str, dict[str, Any]] = {}
+        """By path, the rows of the znodes that are not to be listed again."""
         self.parents: dict[str, dict[str, Any]] = {}
         """The containers and TTL znodes that have gained a child since the requested revision. If a
         revert deletes that child, they may become empty and expire."""
@@ -354,6 +360,7 @@ class _Page:
             "counter": 0,
             "parent_perms": self._parent_perms(path),
         }
+        self.rows.append(self.znodes[path])
         self._bytes += len(path)
         if now and not old and path != self._root:
             self._list_parent(parent_of(path))
@@ -397,6 +404,15 @@ class _Page:
         self._bytes += len(data or b"") + node.acl_length
         acl = authorization.visible_acl(self._history, path, acl_of(record), self._who)
         return {"data": data, "acl": acl, **_metadata(path, record, self._who)}
+
+
+class _DeletesPage(_Page):
+    """Lists a znode each time that it was deleted, with the state that the delete removed."""
+
+    def add(self, change: ChangeRow, revision: int) -> None:
+        if change.new is None:
+            self.znodes.pop(change.path, None)
+            super().add(change, revision)
 
 
 class _SinglePage(_Page):

@@ -122,6 +122,7 @@ async def deleted(call: Call) -> web.StreamResponse:
     return answer({
         "path": path,
         "floor": call.node.reader.floor,
+        "revision": call.node.reader.revision,
         "history": call.node.history_reach(),
         "deleted": Items(_deletion(call, it) for it in list(found.values())[:limit]),
         "truncated": len(found) > limit,
@@ -175,6 +176,7 @@ ENDPOINTS: Final = (
             "path": PATH,
             "floor": REVISION,
             "history": HISTORY_REACH,
+            "revision": REVISION,
             "deleted": array(obj({"path": PATH, **_ENTRY, "exists": FLAG})),
             "truncated": FLAG,
         }),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
+from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
 from itertools import islice
@@ -33,6 +34,7 @@ from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import encode_request
 from coord.protocol.native.requests import decode_request
 from coord.revert import writes
+from coord.revert.deletes import add_deleted
 from coord.revert.moment import Moment
 from coord.revert.names import is_within
 from coord.revert.past import (
@@ -46,7 +48,7 @@ from coord.revert.past import (
 from coord.revert.plan import Plan, plan_revert, value_changed
 from coord.revert.revisions import format_spans, parse_spans, read_revisions, spans_of
 from coord.revert.saved import Saved, compare
-from coord.server.http.backend.deleted import earlier_deletes, interrupted_delete
+from coord.server.http.backend.deleted import earlier_deletes, start_of_deletes
 from coord.server.http.common.errors import problem, word_of
 from coord.server.http.common.forms import MODES, acl_fields, value_fields
 from coord.server.http.common.json_chunks import Items
@@ -102,6 +104,8 @@ class _Wanted(NamedTuple):
     """The subtree to copy to ``path``, in place of ``revision``."""
     revisions: str
     """The revisions to undo, in place of everything after ``revision``."""
+    deleted_until: int
+    """If not 0, the deletes after ``revision`` and up to this one are undone."""
 
 
 class _History:
@@ -141,6 +145,8 @@ class _History:
 
 
 async def _plan(call: Call, caller: Caller, wanted: _Wanted) -> tuple[Past, Plan]:
+    if wanted.deleted_until and (wanted.source or wanted.revisions):
+        raise BadArgumentsError("deleted_until cannot be combined with source or revisions")
     await caller.ask(rq.Sync(wanted.path))
     read = _read_source if wanted.source else _read_history
     past = await read(call, _History(call, caller), wanted)
@@ -164,7 +170,17 @@ async def _read_history(call: Call, history: _History, wanted: _Wanted) -> Past:
         return await read_revisions(history.ask, path, spans, recursive, history.check_size)
     if not 0 < revision <= REVISION_MAX:
         raise BadArgumentsError(f"revision is required, and must be from 1 to {REVISION_MAX}")
-    past = await read_past(history.ask, path, Moment(revision), recursive, history.check_size)
+    until = wanted.deleted_until
+    if until and not revision < until <= REVISION_MAX:
+        raise BadArgumentsError("deleted_until must be a later revision than revision")
+    read = partial(read_past, history.ask, path, recursive=recursive)
+    past = await read(Moment(until or revision), on_page=history.check_size)
+    if until:
+        deleted = await read(
+            Moment(revision), on_page=history.check_size, until=until, deletes=True
+        )
+        past = await call.run(add_deleted(past, deleted, path))
+        history.check_size(len(past.znodes))
     if path not in past.znodes and call.node.reader.stat(path) is None:
         raise never_existed(path, past)
     return past
@@ -208,6 +224,7 @@ async def preview(call: Call) -> web.StreamResponse:
     wanted = _Wanted(
         call.path,
         query.number("revision", 0),
+        deleted_until=query.number("deleted_until", 0),
         source=query.text("source", ""),
         revisions=query.text("revisions", ""),
         **{name: query.is_set(name) for name in _FLAGS},
@@ -219,12 +236,13 @@ async def preview(call: Call) -> web.StreamResponse:
 
 async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) -> dict[str, Any]:
     past, plan = await _plan(call, caller, wanted)
-    before = await revision_before_deletes(_History(call, caller).ask, wanted.path, past)
-    counts, earlier, interrupted = plan.totals(), None, None
-    if past.first_change and not before:
-        interrupted = await call.run(interrupted_delete(call.node, wanted.path, past))
-        if "create" in counts or wanted.only_missing:
-            earlier = await _left_deleted(call, caller, wanted, past)
+    if until := wanted.deleted_until:
+        before = await call.run(start_of_deletes(call.node, wanted.path, past.since, until))
+    else:
+        before = await revision_before_deletes(_History(call, caller).ask, wanted.path, past)
+    counts, earlier = plan.totals(), None
+    if past.first_change and (until or not before) and ("create" in counts or wanted.only_missing):
+        earlier = await _left_deleted(call, caller, wanted, past)
     changes = []  # A generator would keep the whole plan until a slow client has read the answer.
     for change in islice(_changes(plan), limit):
         changes.append(change)
@@ -239,7 +257,7 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
         "operations": await call.run(writes.operation_count(plan)),
         "slow_counters": sum(plan.counters.values()) > writes.MANY_COUNTER_STEPS,
         "before_deletes": before or None,
-        "before_interrupted_deletes": interrupted,
+        "exists": call.node.reader.stat(wanted.path) is not None,
         "earlier_deletes": earlier,
         "differing": plan.differing,
         "jobs": plan.jobs,
@@ -315,6 +333,7 @@ async def apply(call: Call) -> web.StreamResponse:
     wanted = _Wanted(
         call.path,
         member(body, "revision", int, 0),
+        deleted_until=member(body, "deleted_until", int, 0),
         source=member(body, "source", str, ""),
         revisions=member(body, "revisions", str, ""),
         **{name: member(body, name, bool, False) for name in _FLAGS},
@@ -374,6 +393,7 @@ _WANTED: Final = {
     "revision": REVISION,
     "revisions": TEXT,
     "source": PATH,
+    "deleted_until": REVISION,
     **dict.fromkeys(_FLAGS, FLAG),
 }
 _UNDO: Final = obj({"path": PATH, "revision": REVISION, "revisions": TEXT, "recursive": FLAG})
@@ -408,7 +428,7 @@ ENDPOINTS: Final = (
             "operations": COUNT,
             "slow_counters": FLAG,
             "before_deletes": or_null(REVISION),
-            "before_interrupted_deletes": or_null(REVISION),
+            "exists": FLAG,
             "earlier_deletes": or_null(_EARLIER),
             "differing": COUNT,
             "jobs": COUNT,

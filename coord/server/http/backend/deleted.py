@@ -81,26 +81,36 @@ def deleted_children(
     return found
 
 
-def interrupted_delete(node: NodeAccess, root: str, past: Past) -> Steps[int | None]:
-    """If the first change in ``past`` continues a series of deletes by one session, the revision
-    before that series. Other sessions may have written to the subtree in between."""
-    first = node.reader.journal().row_at(past.first_change)
-    if first is None:
-        return None
-    for change in _changes(node, root, past.first_change):
+def start_of_deletes(node: NodeAccess, root: str, since: int, until: int) -> Steps[int]:
+    """The revision before the recursive deletes that removed ``root`` or its children after
+    ``since`` and up to ``until``, or 0 if none of them had begun at ``since``.
+
+    The history does not record where a recursive delete begins. Each deleting session is followed
+    back until its deletes pause. No other write ends the search, even one of the same session,
+    because threads and HTTP clients share sessions.
+    """
+    start = 0
+    deleting: dict[int, int] = {}  # The time of each session's earliest delete so far.
+    for change in _changes(node, root, until):
         yield
-        if change is None or change.is_ephemeral or not is_within(change.path, root):
+        if change is None or not is_within(change.path, root):
             continue
-        row = change.row
-        is_start = change.path == root and change.old_acl is None
-        if is_start or first.log_ms - row.log_ms > BATCH_PAUSE_MS_MAX:
+        path, row = change.path, change.row
+        is_earlier, is_create = row.revision <= since, change.old_acl is None
+        recent = row.log_ms + BATCH_PAUSE_MS_MAX
+        while deleting and deleting[stalest := next(iter(deleting))] > recent:
+            del deleting[stalest]
+        if is_earlier and (not deleting or (is_create and path == root)):
             break
+        if not _is_restorable(change):
+            continue
+        is_chosen = not is_earlier and root in (path, parent_of(path))
         # Session 0 is the server, which deletes a container after any client has emptied it.
-        if change.is_delete and first.session in (row.session, 0):
-            first = row if _is_restorable(change) else first
-        elif row.session == first.session:
-            break
-    return first.revision - 1 if first.revision <= past.since else None
+        if change.is_delete and (is_chosen or row.session in deleting or 0 in deleting):
+            deleting.pop(row.session, None)  # This keeps the sessions ordered by time.
+            deleting[row.session] = row.log_ms
+            start = row.revision - 1 if is_earlier else 0
+    return start
 
 
 def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | None]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from urllib.parse import urlencode
 
 import pytest
@@ -211,10 +212,81 @@ async def test_an_interrupted_recursive_delete_is_reported(api, interruption):
     assert plan["earlier_deletes"]["before"] == good
     assert plan["earlier_deletes"]["count"] == 3
     is_one_delete = interruption in {"write", "consumer"}
-    assert plan["before_interrupted_deletes"] == (good if is_one_delete else None)
+    plan = await api.get(
+        f"/v1/revert/app?recursive&revision={last.revision - 1}&deleted_until={last.revision}"
+    )
+    assert plan["before_deletes"] == (good if is_one_delete else None)
     plan, _ = await previewed(api, good)
     assert plan["counts"]["create"] == 4
     assert bool(plan["earlier_deletes"]) == (interruption == "consumer")
+
+
+async def undelete(api, first, last):
+    """Undo the deletes from revision ``first`` to ``last`` as the web UI does."""
+    wanted = {"revision": first - 1, "deleted_until": last, "recursive": True, "only_missing": True}
+    plan = await api.get(f"/v1/revert/app?{urlencode(wanted).lower()}")
+    wanted["revision"] = plan["before_deletes"] or wanted["revision"]
+    plan = await api.get(f"/v1/revert/app?{urlencode(wanted).lower()}")
+    await api.post("/v1/revert/app", {**wanted, "fingerprint": plan["fingerprint"]})
+
+
+@pytest.mark.parametrize("together", [False, True])
+@pytest.mark.parametrize("seed", range(6))
+async def test_undoing_a_delete_restores_each_znode_as_it_was_removed(
+    api, monkeypatch, seed, together
+):
+    """Random writes precede and interrupt each delete, also in the deleting session."""
+    rng = random.Random(seed)
+    monkeypatch.setattr(subtree_history, "LISTED_MAX", 3 if seed % 2 else 60)
+    made(api)
+    deleter, other = api.single.client(), api.single.client()
+    last_values = {}
+
+    def delete(client, path):
+        value, reply = values(api)[path], client.call(rq.Delete(path, -1))
+        if reply.code == 0:
+            last_values[path] = value
+        return reply
+
+    def disturb():
+        client, path = rng.choice([deleter, other, other]), rng.choice(list(values(api)))
+        action = rng.choice(["create", "create", "set", "delete"])
+        if action == "create":
+            client.call(create(f"{path}/{rng.choice('abc')}", rng.randbytes(4)))
+        elif action == "set":
+            client.call(put(path, rng.randbytes(4)))
+        elif path != "/app":
+            delete(client, path)
+
+    for _ in range(4):
+        for _ in range(10):
+            disturb()
+        removed = {}
+        while left := [it for it in values(api) if not (together and it == "/app")]:
+            if rng.random() < 0.5:
+                disturb()
+            else:
+                removed[max(left)] = delete(deleter, max(left)).revision
+        listing = await api.get("/v1/deleted/app" if together else "/v1/deleted/")
+
+        await undelete(api, listing["deleted"][-1]["revision"], listing["revision"])
+
+        assert removed
+        assert values(api).items() >= {it: last_values[it] for it in removed}.items()
+
+
+async def test_undoing_a_delete_ignores_later_deletes_and_surviving_children(api):
+    """The finished job stays deleted, and /app/a gets the value that the chosen delete removed."""
+    good, original = made(api), values(api)
+    last = write(api, create("/app/b/job"), *deletes("/app/b/job", "/app/a"))
+    write(api, create("/app/a", b"later"), *deletes("/app/a"))
+
+    await undelete(api, good + 1, last)
+
+    assert values(api) == original
+    for bad in (f"{good}", "9999", f"{last}&revisions={last}"):
+        url = f"/v1/revert/app?revision={good}&deleted_until={bad}"
+        assert (await api.refused("GET", url)).status == 400
 
 
 async def test_earlier_deletes_are_only_those_that_the_revert_leaves_out(api):

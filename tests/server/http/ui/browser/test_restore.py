@@ -124,7 +124,7 @@ def test_a_delete_that_another_session_began_is_undone_whole(server, user):
     assert not page.get_by_text("would stay deleted").count()
     confirm(user)
 
-    assert config(server, user) == CONFIG
+    assert config(server, user) == {**CONFIG, "": b"meanwhile"}
 
 
 def test_the_past_tree_restores_all_deleted_children(server, user):
@@ -258,7 +258,7 @@ def test_300_deletes_among_other_writes_are_listed_and_undone(server, user):
     assert not page.get_by_text("would stay deleted").count()
     root.create(f"{user.path}/job", make_parents=True)
     page.get_by_label("Only create missing").uncheck()
-    page.get_by_text("299 to create, 1 to delete").wait_for()
+    page.get_by_text("299 to create, 1 to change, 1 to delete").wait_for()
     page.get_by_label("Only create missing").check()
     confirm(user)
 
@@ -282,7 +282,14 @@ def test_a_subtree_is_copied(server, user):
     page.get_by_label("New path").fill(user.path)
     press(page, "Preview")
     page.get_by_text("4 to create").wait_for()
+    assert not page.get_by_text("already exists").count()
     press(page, "Copy")
     page.get_by_text("Copied to /apps").wait_for()
 
     assert config(server, user) == CONFIG
+    page.goto(f"http://{server.http}/#/tree/apps/{user.name}/db")
+    page.get_by_text("host=prod").wait_for()
+    page.get_by_role("button", name="Copy", exact=True).click()
+    page.get_by_label("New path").fill(user.path)
+    press(page, "Preview")
+    page.get_by_text("already exists. The copy is merged into it").wait_for()

@@ -57,7 +57,7 @@ async function load(list) {
   if (label) [...element.querySelectorAll("[aria-label]")].find((it) => it.ariaLabel === label)?.focus();
 }
 
-function listed({ path, deleted, truncated, history }, list) {
+function listed({ path, revision, deleted, truncated, history }, list) {
   const scope = h("span", {}, "Ephemeral znodes are not listed. ", historyReach(history));
   if (!deleted.length && !list.skip) return empty("No children of this znode were deleted recently.", scope);
   const missing = deleted.filter(({ exists }) => !exists);
@@ -65,7 +65,7 @@ function listed({ path, deleted, truncated, history }, list) {
   return [
     truncated || list.skip ? pager(list, deleted.length, truncated) : null,
     table("Deleted children, newest first", headings, deleted.map(row)),
-    missing.length > 1 ? allAtOnce(path, missing.at(-1)) : null,
+    missing.length > 1 ? allAtOnce(path, missing.at(-1), revision) : null,
     h("p.empty.small", {}, truncated ? "Older deletes are on the next page. " : null, scope),
   ];
 }
@@ -86,13 +86,13 @@ function pager(list, length, hasOlder) {
   );
 }
 
-function allAtOnce(path, oldest) {
+function allAtOnce(path, oldest, now) {
   const link = h("a", { href: address("tree", path, { at: oldest.revision - 1, tab: "value" }) }, "past tree");
   return h(
     "div.deleted-bar",
     {},
-    h("span.muted.grow", {}, "Recreate what existed before these deletes, or look at the ", link, " first."),
-    restoreButton("Restore together", "Restore together", { path, deletedAt: oldest.revision }),
+    h("span.muted.grow", {}, "Undo these deletes and any newer ones, or look at the ", link, " first."),
+    restoreButton("Restore together", "Restore together", { path, revision: oldest.revision - 1, deletedAt: now }),
   );
 }
 

@@ -23,8 +23,8 @@ export function restoreButton(text, label, target) {
 /**
  * `target` is { path, revision, recursive }, or { path, deletedAt } to undo a delete together with
  * the deletes of the descendants that led up to it. That recreates only what is missing, unless the
- * user chooses otherwise. { path, revisions, recursive } undoes a restore, and { path, source }
- * copies a subtree.
+ * user chooses otherwise. With a `revision` as well, it undoes all deletes of children since then.
+ * { path, revisions, recursive } undoes a restore, and { path, source } copies a subtree.
  */
 export function askRestore(target) {
   if (app.isSignedIn) {
@@ -42,11 +42,10 @@ class RestoreDialog {
     this.isUndelete = deletedAt !== undefined;
     const adds = this.isUndelete || source !== undefined;
     this.wanted = { revision, revisions, source, recursive: recursive || adds, only_missing: adds, skip_counters: false };
+    this.wanted.deleted_until = deletedAt;
     this.words = source ? COPYING : RESTORING;
     /** The preview that is on display, and the arguments that gave it. */
     this.shown = null;
-    /** If other clients' writes interrupted the delete, the revision before its last part. */
-    this.lastPart = null;
     this.isRestored = false;
     this.view = h("div.restore", { "aria-live": "polite" });
     this.options = {
@@ -92,21 +91,20 @@ class RestoreDialog {
     try {
       plan = await visit.get(this.url, { ...wanted, limit: LISTED }, { patienceMs: PATIENCE_MS });
     } catch (problem) {
-      this.draw(problemBox(problem, () => this.preview()), this.interruption());
+      this.draw(problemBox(problem, () => this.preview()));
       return;
     }
-    const start = this.isSeeking && (plan.before_deletes ?? plan.before_interrupted_deletes);
+    const start = this.isSeeking && plan.before_deletes;
+    this.isSeeking = false;
     if (start) {
-      if (!plan.before_deletes) this.lastPart ??= plan.revision;
       await this.goTo(start);
       return;
     }
-    this.isSeeking = false;
     if (plan.operations) this.shown = { ...wanted, fingerprint: plan.fingerprint };
     this.button.disabled = !plan.operations;
     if (plan.slow_counters) this.options.counters.hidden = false;
     if (plan.descendants_changed) this.options.recursive.hidden = false;
-    this.draw(summary(plan, wanted, this.isUndelete), this.interruption(), this.warnings(plan), changeList(plan));
+    this.draw(summary(plan, wanted), this.warnings(plan), changeList(plan));
   }
 
   goTo(revision) {
@@ -121,29 +119,12 @@ class RestoreDialog {
     if (!this.dialog.contains(focused) || focused.disabled) this.dialog.querySelector("button").focus();
   }
 
-  interruption() {
-    const revision = this.isUndelete && this.lastPart;
-    if (!revision) return null;
-    const onclick = () => {
-      this.isUndelete = this.isSeeking = false;
-      this.goTo(revision);
-    };
-    return h(
-      "p.doubt",
-      {},
-      "Other clients wrote to this subtree while it was being deleted. Those writes are not restored. ",
-      h("button.small", { type: "button", onclick }, "Undo only the deletes after them"),
-    );
-  }
-
   warnings(plan) {
     const earlier = () => this.goTo(plan.before_deletes);
-    const further = () => {
-      this.isUndelete = false;
-      this.goTo(plan.earlier_deletes.before);
-    };
+    const further = () => this.goTo(plan.earlier_deletes.before);
     const warnings = [
-      plan.before_deletes && [
+      this.wanted.source && plan.exists && existing(this.path, this.wanted),
+      !this.isUndelete && plan.before_deletes && [
         "This revision is in the middle of a series of deletes, so some znodes would stay deleted. ",
         h("button.small", { type: "button", onclick: earlier }, "Go back to before the first delete"),
       ],
@@ -196,8 +177,14 @@ class RestoreDialog {
   }
 }
 
-function leftDeleted({ count: number, wall_ms }, { only_missing }) {
+function existing(path, { only_missing }) {
+  const effect = only_missing ? "is merged into it, and adds only the missing znodes" : "replaces it and its descendants";
+  return `${namedText(path)} already exists. The copy ${effect}.`;
+}
+
+function leftDeleted({ count: number, wall_ms }, { only_missing, deleted_until }) {
   const which = number ? counted(number, "other znode was", "other znodes were") : "An unknown number of znodes were";
-  const effect = only_missing ? "recreates every missing znode as it was at" : "returns the whole subtree to";
+  const revert = only_missing ? "recreates every missing znode as it was at" : "returns the whole subtree to";
+  const effect = deleted_until ? "undoes the deletes since" : revert;
   return `${which} deleted earlier, and would stay deleted. Going further back ${effect} ${moment(wall_ms)}. `;
 }

@@ -10,17 +10,18 @@ const TONES = { create: "good", delete: "bad", change: "accent", replace: "doubt
 const OPEN_MAX = 3;
 const OPEN_ACL = "world:anyone read, write, create, delete, admin";
 
-export function summary({ revision, counts, operations }, wanted, isUndelete) {
+export function summary({ revision, counts, operations }, wanted) {
   if (!operations)
     return h("p", {}, `There is nothing to ${wanted.source ? "copy" : `restore from revision ${revision}`}.`);
   const totals = Object.entries(counts).map(([action, number]) => `${count(number)} to ${action}`);
-  return h("p", {}, `${goal(wanted, isUndelete)}: `, h("b", {}, totals.join(", ")), ".");
+  return h("p", {}, `${goal(wanted)}: `, h("b", {}, totals.join(", ")), ".");
 }
 
-function goal({ source, revision, revisions, only_missing }, isUndelete) {
+function goal({ source, revision, revisions, only_missing, deleted_until }) {
   if (source) return "To make the copy";
   if (revisions) return "To undo what was written";
-  const state = isUndelete ? "the state before the delete" : `revision ${revision}`;
+  if (deleted_until) return "To bring back what was deleted";
+  const state = `revision ${revision}`;
   return only_missing ? `To recreate what is missing from ${state}` : `To return to ${state}`;
 }
 
