@@ -207,6 +207,7 @@ def admin_options(scene):
             "limit": (0, 1),
             "since": (None, scene.first, scene.middle),
             "single": BOTH,
+            "deletes": BOTH,
             "recursive": BOTH,
         },
         rq.USAGE: {
@@ -331,6 +332,7 @@ def http_options(scene, endpoint, schemas):
         "revision": (None, scene.middle),
         "revisions": (None, f"{scene.first + 1}-{scene.middle}"),
         "source": (None, "/top/vault"),
+        "deleted_until": (None, scene.single.node.reader.revision),
         "before": (None, scene.middle + 1),
         "after": (None, "/top/vault", "/top/vault/a") if "under" in schemas else (None, "1"),
         "under": ("/", "/top/vault"),
