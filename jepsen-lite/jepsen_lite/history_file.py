@@ -1,6 +1,6 @@
 """Files of histories: one JSON object a line, the header first, then records in any order.
 
-The format is described in ``docs/operations/jepsen-lite.md``; other systems can write it too.
+The format is described in ``docs/reference/jepsen-lite.md``; other systems can write it too.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from tests.conftest import CHROMIUM
 from tests.jepsen_lite.notation import parsed
 
 MS = 1_000_000
-MANUAL = Path(__file__).parents[2] / "docs/operations/jepsen-lite.md"
+MANUAL = Path(__file__).parents[2] / "docs/reference/jepsen-lite.md"
 STALE = "a 0-4 write(x) 1; b 2100-2104 write(x) 2; c 2110-2112 read(x) -> 1"
 SENTENCE = (
     'At 2.112 s, during kill:leader (n1), client c read 1 on key "x", but should have seen 2 or a'

@@ -2,7 +2,7 @@
 
 Each takes a history and returns a ``Judgement``. None of them believes more than it must: all but
 ``order`` look only at what clients saw. Their words for operations are in
-``docs/operations/jepsen-lite.md``.
+``docs/reference/jepsen-lite.md``.
 """
 
 from __future__ import annotations
