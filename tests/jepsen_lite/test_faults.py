@@ -326,3 +326,14 @@ async def test_what_two_faults_keep_down_comes_back_when_both_are_over() -> None
     await other.bring_back(node)
     assert node.is_running
     await other.bring_back(node)
+
+
+@pytest.mark.parametrize("count", range(5, 10))
+async def test_a_ring_gives_each_server_a_different_majority(count: int) -> None:
+    """Otherwise the fault would merely remove the quorum."""
+    cluster = FakeCluster(count)
+    await make("partition:ring", cluster, random.Random(0)).start()
+    names, cut = [node.name for node in cluster.nodes], cut_pairs(cluster)
+    reached = {frozenset(b for b in names if not {(a, b), (b, a)} & cut) for a in names}
+    assert len(reached) == count
+    assert all(count / 2 < len(group) < count for group in reached)

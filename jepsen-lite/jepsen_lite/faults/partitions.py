@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Iterable
 from typing import Any, ClassVar
@@ -112,10 +113,10 @@ def _split(word: str, names: list[str]) -> set[Pair]:
 
 
 def _ring(names: list[str]) -> set[Pair]:
-    """Each node hears the next two and the last two of a circle of five: every node sees a
-    majority, no two the same. Larger circles: as many neighbours as a majority takes."""
+    """The links to block so that each server in a circle reaches just enough neighbours on both
+    sides for a majority. No two servers reach the same majority."""
     count = len(names)
-    reach = max(1, (count // 2) // 2)
+    reach = math.ceil((count // 2) / 2)
     return {
         (names[a], names[b])
         for a in range(count)
