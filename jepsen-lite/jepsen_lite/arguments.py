@@ -14,6 +14,7 @@ from coord.model.user_input import parse_duration_s
 from coord_client.hosts import parse_connect_string
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.starting import CLUSTERS, OURS
+from jepsen_lite.login import read_credentials
 from jepsen_lite.scenarios import SCENARIOS
 from jepsen_lite.settings import Settings
 from jepsen_lite.terminal import warn
@@ -173,6 +174,11 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         add(f"--tls-{name}", default="", metavar="DIR" if name == "dir" else "FILE",
             help=f"{text} (remote) [COORD_TLS_{name.upper()}]")  # fmt: skip
     add("--tls", action="store_true", help="use TLS with the system's CAs (remote) [COORD_TLS]")
+    add("--auth-file", default="", metavar="FILE",
+        help="credentials, one per line, such as digest:USER:PASSWORD or a token; COORD_AUTH can"
+        " hold the same lines (remote) [COORD_AUTH_FILE]")  # fmt: skip
+    add("--auth-user", default="", metavar="USER",
+        help="log in as USER; prompts for the password (remote)")  # fmt: skip
     add("--compose-file", default=USUAL.compose_file, metavar="FILE",
         help="implies --cluster compose (default: %(default)s)")  # fmt: skip
     add("--observers", type=lambda text: count(text, 0, OBSERVERS_MAX), default=USUAL.observers,
@@ -226,6 +232,25 @@ def resolve_cluster(options: argparse.Namespace) -> None:
     if options.cluster == "etcd":
         warn_unused(options, "with --cluster etcd", "--session-timeout")
     _resolve_tls(options)
+    _resolve_login(options)
+
+
+def _resolve_login(options: argparse.Namespace) -> None:
+    """The variables hold secrets of a running cluster, so nothing that we start inherits them."""
+    if options.cluster != "remote":
+        refuse(options, "without --hosts", "--auth-file", "--auth-user")
+        for name in ("COORD_AUTH", "COORD_AUTH_FILE"):
+            os.environ.pop(name, None)
+        return
+    if ":" in options.auth_user:  # The name is saved with the results, so it must hold no secret.
+        raise UsageError("--auth-user takes only a name, and prompts for the password")
+    options.auth_file = options.auth_file or os.environ.get("COORD_AUTH_FILE", "")
+    try:
+        options.credentials = read_credentials(options.auth_file, options.auth_user)
+    except CoordError as error:
+        raise UsageError(str(error)) from None
+    if options.client == "kazoo" and "kerberos" in dict(options.credentials):
+        raise UsageError("a Kerberos login cannot be used with --client kazoo")
 
 
 def _resolve_tls(options: argparse.Namespace) -> None:

@@ -40,6 +40,7 @@ def make(
             request_timeout_s=settings.request_timeout_s,
             tls=cluster.tls,
             takeover_s=takeover_s,
+            auth=settings.credentials,
         )
     if kind == "kazoo":
         from jepsen_lite.clients.wire import KazooStore  # noqa: PLC0415 - optional
@@ -51,6 +52,7 @@ def make(
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,
             tls=cluster.tls.files if cluster.tls else None,
+            auth=settings.credentials,
         )
     from jepsen_lite.clients.etcd import EtcdStore  # noqa: PLC0415 - optional
 

@@ -48,6 +48,10 @@ class Settings:
     out: Path = Path("jepsen-runs")
     observers: int = 0
     """Servers that do not vote, in addition to ``nodes``."""
+    auth_file: str = ""
+    auth_user: str = ""
+    credentials: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    """The login for ``hosts``. Invariant: it is never saved or printed; only its sources are."""
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -57,7 +61,8 @@ class Settings:
 
     def to_json(self) -> dict[str, Any]:
         """For the history and the report."""
-        return {**asdict(self), "faults": list(self.faults), "out": str(self.out)}
+        public = {name: value for name, value in asdict(self).items() if name != "credentials"}
+        return {**public, "faults": list(self.faults), "out": str(self.out)}
 
     def command(self) -> str:
         """How to run this again."""
@@ -79,6 +84,8 @@ class Settings:
             "tls_ca",
             "tls_cert",
             "tls_key",
+            "auth_file",
+            "auth_user",
             "compose_file",
         ):
             value = getattr(self, name)

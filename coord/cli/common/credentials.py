@@ -6,23 +6,19 @@ They are never accepted as arguments, which other users of the host can read.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import click
 
+from coord.model.credential_text import FILE_BYTES_MAX, Credential, parse_credentials, variable_text
 from coord.model.errors import ConfigError
-from coord.model.user_input import decode_text
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-Credential = tuple[str, str]
-"""(scheme, credential)."""
-
 VARIABLE: Final = "COORD_AUTH"
 PASSWORD_VARIABLE: Final = "COORD_PASSWORD"  # noqa: S105 - the name of a variable
-FILE_BYTES_MAX: Final = 64 * 1_024
 
 
 def auth_options(function: F) -> F:
@@ -53,9 +49,9 @@ def credentials_of(
 
     Raises ConfigError that names the line, not what it holds.
     """
-    found = list(_parsed(_variable(environment, VARIABLE), VARIABLE))
+    found = list(parse_credentials(variable_text(environment, VARIABLE), VARIABLE))
     if file is not None:
-        found += _parsed(text_of(file), os.fspath(file))
+        found += parse_credentials(text_of(file), os.fspath(file))
     if user is not None:
         password = _asked(f"Password for {user}")
         found.append(("digest", f"{user}:{password}"))
@@ -84,7 +80,7 @@ def new_password(user: str, file: Path | None) -> str:
         password = text_of(file).partition("\n")[0].removesuffix("\r")
         origin = f"the first line of {file}"
     elif PASSWORD_VARIABLE in os.environ:
-        password, origin = _variable(os.environ, PASSWORD_VARIABLE), PASSWORD_VARIABLE
+        password, origin = variable_text(os.environ, PASSWORD_VARIABLE), PASSWORD_VARIABLE
     else:
         return _asked(f"New password for {user}", confirm=True)
     if not password:
@@ -95,27 +91,3 @@ def new_password(user: str, file: Path | None) -> str:
 def _asked(prompt: str, *, confirm: bool = False) -> str:
     typed: str = click.prompt(prompt, hide_input=True, confirmation_prompt=confirm, err=True)
     return typed
-
-
-def _variable(environment: Mapping[str, str], name: str) -> str:
-    """Decoded like a file, because variables are often filled from one."""
-    return decode_text(environment.get(name, "").encode(errors="surrogateescape"), name)
-
-
-def _parsed(text: str, origin: str) -> Iterator[Credential]:
-    # Trailing spaces, and characters at which splitlines() breaks, can be part of a password.
-    for number, raw in enumerate(text.split("\n"), 1):
-        line = raw.lstrip().removesuffix("\r")
-        if not line or line.startswith("#"):
-            continue
-        scheme, colon, credential = line.partition(":")
-        if not colon and line.startswith("coord_"):
-            scheme, colon, credential = "token", ":", line
-        if line.rstrip() == "kerberos":
-            scheme, colon = "kerberos", ":"
-        if not scheme or not colon or (scheme == "digest" and ":" not in credential):
-            raise ConfigError(
-                f"{origin}, line {number}: expected SCHEME:CREDENTIAL, such as digest:user:password"
-                " or token:TOKEN"
-            )
-        yield scheme, credential if scheme == "digest" else credential.strip()

@@ -92,6 +92,7 @@ class NativeStore(Store):
         node: str | None = None,
         tls: ssl.SSLContext | None = None,
         takeover_s: float = 0.0,
+        auth: Sequence[tuple[str, str]] = (),
     ) -> None:
         self._node = node
         self.session_timeout_s = session_timeout_s
@@ -104,6 +105,7 @@ class NativeStore(Store):
             request_timeout_s=request_timeout_s,
             machine=self._make_session,
             dial=self._dial,
+            auth=auth,
         )
         self._is_open = False
 

@@ -72,6 +72,7 @@ class KazooStore(Store):
         session_timeout_s: float,
         request_timeout_s: float,
         tls: TlsFiles | None = None,
+        auth: Sequence[tuple[str, str]] = (),
     ) -> None:
         files = zip(("ca", "certfile", "keyfile"), tls or (), strict=False)
         self._client: Any = KazooClient(
@@ -79,6 +80,7 @@ class KazooStore(Store):
             timeout=session_timeout_s,
             connection_retry=_RETRY,
             command_retry={"max_tries": 0},
+            auth_data=list(auth),
             use_ssl=tls is not None,
             **{name: str(path) for name, path in files if path},
         )

@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from coord.model.errors import CoordError
+from coord.model.errors import AuthFailedError, CoordError, NoAuthError
 from coord.tls.files import TlsFiles
 from coord_client import connect
 from coord_client.tls import ReloadingContext
-from jepsen_lite.clusters import watching
 from jepsen_lite.clusters.cluster import Cluster, ClusterError
 from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.process import ServerProcess
 
 CLEAN_WITHIN_S: Final = 30.0
+STATUS_WITHIN_S: Final = 5.0
+"""Includes the login, for which a server computes a deliberately slow hash."""
 
 
 class RemoteNode:
@@ -41,7 +43,13 @@ class RemoteCluster(Cluster):
     abilities = frozenset()
     clients = ("native", "kazoo")
 
-    def __init__(self, hosts: str, run: str, tls: tuple[str, str, str, str] | None = None) -> None:
+    def __init__(
+        self,
+        hosts: str,
+        run: str,
+        tls: tuple[str, str, str, str] | None = None,
+        auth: Sequence[tuple[str, str]] = (),
+    ) -> None:
         """``run``: a name that no other run has. ``tls``: directory, CA, certificate and key."""
         self.network = NetworkState()
         addresses = [address for address in hosts.split(",") if address]
@@ -50,6 +58,7 @@ class RemoteCluster(Cluster):
         self.nodes = tuple(RemoteNode(at, each) for at, each in enumerate(addresses, 1))
         self._root = f"/jepsen-{run}"
         self._has_root = False
+        self._auth = auth
         if tls is not None:
             self.tls = ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
             try:
@@ -62,8 +71,16 @@ class RemoteCluster(Cluster):
 
         async def ask(address: str) -> dict[str, Any] | str:
             try:
-                async with watching.harness(address, tls=self.tls) as client:
+                async with connect(
+                    address,
+                    session=False,
+                    request_timeout_s=STATUS_WITHIN_S,
+                    tls=self.tls,
+                    auth=self._auth,
+                ) as client:
                     return await client.admin.status()
+            except (AuthFailedError, NoAuthError) as error:
+                return f"{error}; give credentials with --auth-user, --auth-file or COORD_AUTH"
             except (CoordError, OSError) as error:
                 return str(error)
 
@@ -76,8 +93,12 @@ class RemoteCluster(Cluster):
     async def start(self) -> None:
         await self.wait_healthy(0)
         try:
-            async with connect(super().hosts, tls=self.tls) as client:
+            async with connect(super().hosts, tls=self.tls, auth=self._auth) as client:
                 await client.create(self._root)
+        except NoAuthError as error:
+            raise ClusterError(
+                f"the run needs permission to create znodes in /: {error}"
+            ) from error
         except CoordError as error:
             raise ClusterError(f"not ready: {self._root} cannot be created: {error}") from error
         self._has_root = True
@@ -86,7 +107,7 @@ class RemoteCluster(Cluster):
         if self._has_root:
             with contextlib.suppress(CoordError):
                 async with connect(
-                    super().hosts, request_timeout_s=CLEAN_WITHIN_S, tls=self.tls
+                    super().hosts, request_timeout_s=CLEAN_WITHIN_S, tls=self.tls, auth=self._auth
                 ) as client:
                     await client.delete(self._root, recursive=True)
 
@@ -100,7 +121,9 @@ class RemoteCluster(Cluster):
         said = zip(self.nodes, await self._statuses(), strict=True)
         silent = {node.address: why for node, why in said if isinstance(why, str)}
         if silent:
-            raise ClusterError(f"not responding: {', '.join(silent)}: {min(silent.values())}")
+            raise ClusterError(
+                f"cannot get the status of {', '.join(silent)}: {min(silent.values())}"
+            )
 
     async def versions(self) -> dict[str, Any]:
         said = await self._statuses()

@@ -79,5 +79,7 @@ def make(settings: Settings, work_dir: Path, needed: frozenset[Ability] = frozen
         file = Path(settings.compose_file)
         return ComposeCluster(work_dir.resolve(), file, count, first_port=first_port)
     if settings.cluster == "remote":
-        return RemoteCluster(settings.hosts, work_dir.name, settings.tls_paths)
+        return RemoteCluster(
+            settings.hosts, work_dir.name, settings.tls_paths, settings.credentials
+        )
     raise ClusterError(f"unknown cluster {settings.cluster!r}; choose from {', '.join(CLUSTERS)}")

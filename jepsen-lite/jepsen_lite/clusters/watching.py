@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ssl
 from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final
 
@@ -21,12 +20,10 @@ super user alone changes members and reads the log."""
 
 
 @contextlib.asynccontextmanager
-async def harness(
-    address: str, timeout_s: float = ANSWER_WITHIN_S, tls: ssl.SSLContext | None = None
-) -> AsyncIterator[Client]:
+async def harness(address: str, timeout_s: float = ANSWER_WITHIN_S) -> AsyncIterator[Client]:
     """A client without a session: it works on a node without quorum. Raises CoordError."""
     async with connect(
-        address, session=False, request_timeout_s=timeout_s, auth=[OPERATOR], tls=tls
+        address, session=False, request_timeout_s=timeout_s, auth=[OPERATOR]
     ) as client:
         yield client
 

@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coord.cli.common import context, exits
-from coord.cli.common.credentials import FILE_BYTES_MAX
 from coord.cli.data import acl_syntax
 from coord.cli.root import root
 from coord.model.acl import ALL, READ, Acl
+from coord.model.credential_text import FILE_BYTES_MAX
 from coord.model.requests import Auth
 from coord_client import Client, digest_id
 from tests.cli.fake_client import FakeClient
