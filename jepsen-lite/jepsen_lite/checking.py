@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import argparse
 import json
+import shlex
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from jepsen_lite import arguments, history_file
+from jepsen_lite import arguments, history_file, initial_value
 from jepsen_lite.checkers import CHECKERS, MODELS, judge, names_for, validate
 from jepsen_lite.conversion import READERS
 from jepsen_lite.explanation import Explanation, explain
-from jepsen_lite.history import History, Outcome
+from jepsen_lite.history import History, Json, Outcome
 from jepsen_lite.history_file import HistoryError
+from jepsen_lite.models import REGISTERS
 from jepsen_lite.terminal import escaped, warn
 from jepsen_lite.verdict import Judgement, Verdict, merged
 
@@ -37,10 +40,31 @@ def add_parser(commands: Any) -> None:
         help="run this checker instead of the model's; repeatable: %(choices)s")  # fmt: skip
     add("--format", choices=["jepsen-lite", *READERS], default="jepsen-lite",
         help="file format (default: %(default)s)")  # fmt: skip
+    add("--initial", type=_json_value, metavar="JSON",
+        help="value of each register before its first write, such as 0"
+        " (default: taken from the file, or unwritten)")  # fmt: skip
     add("--min-ok", type=arguments.count, default=1, metavar="N",
         help="report unknown if fewer than N operations succeeded (default: 1)")  # fmt: skip
     add("--json", action="store_true", help="print the result as JSON")
     check.set_defaults(handler=run)
+
+
+def _json_value(text: str) -> Json:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        raise argparse.ArgumentTypeError(
+            f"""expected a JSON value such as 0 or '"text"', found {text!r:.60}"""
+        ) from None
+
+
+def _set_initial(history: History, value: Json) -> None:
+    models = (*REGISTERS, "versions")
+    if history.model not in models:
+        raise HistoryError(f"--initial needs one of the models {', '.join(models)}")
+    if history.model == "kv" and not isinstance(value, str | None):
+        raise HistoryError("""--initial: model kv needs a string, such as '"0"'""")
+    history.meta["initial"] = value
 
 
 def read(path: Path, form: str) -> History:
@@ -78,10 +102,13 @@ def judged(history: History, names: list[str] | None, ok_min: int) -> list[Judge
 
 def run(options: argparse.Namespace) -> int:
     """Run the command and return its exit code."""
+    check = partial(judged, names=options.checker, ok_min=options.min_ok)
     try:
         history = read(options.file, options.format)
         history.model = options.model or history.model
-        judgements = judged(history, options.checker, options.min_ok)
+        if "--initial" in options.given:
+            _set_initial(history, options.initial)
+        judgements = check(history)
     except (HistoryError, OSError, UnicodeError) as error:
         warn(f"{options.file}: {error}")
         return USAGE
@@ -90,15 +117,22 @@ def run(options: argparse.Namespace) -> int:
     verdict = merged(judgement.verdict for judgement in judgements)
     records = [judgement.to_json() for judgement in judgements]
     explanation = explain(history, records)
+    initial = initial_value.suggest(history, judgements, check)
     if options.json:
         record = {
             "verdict": verdict.value,
             "explanation": explanation and explanation.sentence,
+            "suggested_initial": initial and json.loads(initial),
             "judgements": records,
         }
         sys.stdout.write(json.dumps(record) + "\n")
     else:
         sys.stdout.write(told(verdict, judgements, explanation))
+        if initial:
+            sys.stdout.write(
+                f"The history is valid if every register starts at {initial}."
+                f" If yours do, add --initial={shlex.quote(initial)}\n"
+            )
     return verdict.exit_code
 
 

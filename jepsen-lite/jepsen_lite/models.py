@@ -112,6 +112,9 @@ def _queue(state: tuple[Hashable, ...], step: Step) -> Any:
     return state[1:] if state and state[0] == step.result else IMPOSSIBLE
 
 
+REGISTERS: Final = ("register", "cas-register", "kv")
+"""The models in which every key starts with the value ``meta.initial``, if that is given."""
+
 MODELS: Final[dict[str, Model]] = {
     model.name: model
     for model in (

@@ -150,14 +150,11 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
 """Model → operation → (type of ``value``, type of ``result``)."""
 
 _LOCK_META: Final = {"guard": _one_of("current", "seen"), "exclusive": _BOOL}
-_NO_INITIAL: Final = {"initial": _Type("null (record an initial write)", lambda _: False)}
 _META: Final = {
     "bank": {"total": _NUMBER, "overdraft": _BOOL},
-    "cas-register": _NO_INITIAL,
     "election": _LOCK_META,
-    "kv": _NO_INITIAL,
+    "kv": {"initial": _TEXT},
     "lock": _LOCK_META,
-    "register": _NO_INITIAL,
     "semaphore": {"permits": _Type("positive integer", lambda v: type(v) is int and v > 0)},
     "session": {"late_ms": _NUMBER},
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from pathlib import Path
 
 import pytest
@@ -270,3 +271,50 @@ def test_edn_that_is_no_history(text: str) -> None:
 def test_log_without_events_is_empty() -> None:
     """Lines of other programs are skipped."""
     assert not from_porcupine(["hello\n", "INFO jepsen.util - :nemesis :info :start nil\n"]).ops
+
+
+def _noted(folder: Path, model: str, ops: str, **meta: object) -> str:
+    history = History(model=model, meta=meta)
+    for at, text in enumerate(ops.split("; ")):
+        history.add(parsed(text, at))
+    return _file(folder, history)
+
+
+@pytest.mark.parametrize(
+    ("model", "ops", "initial"),
+    [
+        ("register", "0-1 read(x) -> 0; 2-3 write(x) 1; 4-5 read(x) -> 1; 6-7 read(y) -> 0", 0),
+        ("register", "0-9 write(x) 1; 1-2 read(x) -> [false]", [False]),
+        ("cas-register", "0-1 cas(x) [-1,2] -> true; 2-3 read(x) -> 2", -1),
+        ("kv", '0-1 get(x) -> "$a"; 2-3 append(x) "b"; 4-5 get(x) -> "$ab"', "$a"),
+    ],
+)
+def test_the_suggested_initial_value_passes(tmp_path, capsys, model, ops, initial):
+    """The printed option can be pasted into a shell, and the header can give the value too."""
+    file = _noted(tmp_path, model, ops)
+    assert cli.main(["check", "--json", file]) == 1
+    assert json.loads(capsys.readouterr().out)["suggested_initial"] == initial
+    assert cli.main(["check", file]) == 1
+    option = shlex.split(capsys.readouterr().out.rpartition(" add ")[2])
+    assert cli.main(["check", file, *option]) == 0
+    assert cli.main(["check", _noted(tmp_path, model, ops, initial=initial)]) == 0
+    assert cli.main(["check", file, "--initial", "null"]) == 1
+
+
+@pytest.mark.parametrize("checker", ["zones", "linearizability"])
+@pytest.mark.parametrize(
+    "rest", ["2-3 write(x) 1; 4-5 read(x) -> 0", "2-3 read(y) -> 5", "2-3 read(x) -> null"]
+)
+def test_no_initial_value_is_suggested_if_a_violation_remains(tmp_path, capsys, rest, checker):
+    """The value 0 would explain only the first read."""
+    file = _noted(tmp_path, "register", f"0-1 read(x) -> 0; {rest}")
+    assert cli.main(["check", file, "--checker", checker]) == 1
+    assert "--initial" not in capsys.readouterr().out
+    assert cli.main(["check", file, "--checker", checker, "--initial", "0"]) == 1
+
+
+@pytest.mark.parametrize(("model", "ops"), [("counter", "0-1 add 1"), ("kv", '0-1 put "a"')])
+def test_an_initial_value_that_does_not_fit_is_refused(tmp_path, capsys, model, ops):
+    """Ignoring it would check something other than what the user asked for."""
+    assert cli.main(["check", _noted(tmp_path, model, ops), "--initial", "5"]) == 2
+    assert "--initial" in capsys.readouterr().err

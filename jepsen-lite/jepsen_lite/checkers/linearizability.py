@@ -16,7 +16,7 @@ from itertools import islice, pairwise
 from typing import Any, Final, NamedTuple
 
 from jepsen_lite.history import History, Op
-from jepsen_lite.models import IMPOSSIBLE, MODELS, Model, Step, thawed
+from jepsen_lite.models import IMPOSSIBLE, MODELS, REGISTERS, Model, Step, frozen, thawed
 from jepsen_lite.verdict import Judgement, under
 from jepsen_lite.wording import client, contrasted, did, listed, shown
 
@@ -232,4 +232,7 @@ def _plain(model: Model, state: Any) -> Any:
 
 def check(history: History) -> Judgement:
     """Judge by the model that the history names."""
-    return check_model(history, MODELS[history.model])
+    model, initial = MODELS[history.model], history.meta.get("initial")
+    if model.name in REGISTERS and initial is not None:
+        model = model._replace(initial=frozen(initial))
+    return check_model(history, model)

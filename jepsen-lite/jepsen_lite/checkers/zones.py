@@ -50,7 +50,7 @@ def check(history: History) -> Judgement:
     for key, ops in history.by_key().items():
         some = [op for op in ops if op.f in {"read", "write"}]
         checked += len(some)
-        clusters = _clusters(judgement, key, some)
+        clusters = _clusters(judgement, key, some, frozen(history.meta.get("initial")))
         if clusters is not None:
             for one, other in _conflicts(clusters):
                 _report(judgement, one, other)
@@ -58,9 +58,11 @@ def check(history: History) -> Judgement:
     return judgement
 
 
-def _clusters(judgement: Judgement, key: str | int | None, ops: list[Op]) -> list[_Cluster] | None:
+def _clusters(
+    judgement: Judgement, key: str | int | None, ops: list[Op], initial: Hashable
+) -> list[_Cluster] | None:
     """None if two writes are of the same value: then clusters say nothing."""
-    clusters: dict[Hashable, _Cluster] = {None: _Cluster(None)}
+    clusters: dict[Hashable, _Cluster] = {initial: _Cluster(None)}
     failed: dict[Hashable, Op] = {}
     for op in ops:
         value = frozen(op.value)
