@@ -18,6 +18,8 @@ async def open_store(
 ) -> Store:
     """A client for worker ``number``, connected. Raises StoreError."""
     store = make(settings, cluster, writer, number, takeover_s)
+    if not settings.hosts:  # Users know their own servers by address.
+        store.server_names = {node.address: node.name for node in cluster.nodes}
     try:
         await store.open()
     except BaseException:

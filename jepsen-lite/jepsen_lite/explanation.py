@@ -15,6 +15,7 @@ from jepsen_lite.wording import client, cut, label, listed, request, session_nam
 
 OPS_SHOWN: Final = 8
 FAULTS_SHOWN: Final = 4
+SERVER_NAME_MAX: Final = 100
 BAR_WIDTH: Final = 24
 _LAST_RESORTS: Final = {"linearizability": 1, "order": 2, "run": 3}
 """Checkers whose findings tell less about the workload than those of its own checker."""
@@ -81,6 +82,8 @@ def explain(history: History, judgements: list[dict[str, Any]]) -> Explanation |
     if ops:
         clock = _Clock(history, ops[:OPS_SHOWN])
         sentence = f"{clock.at(ops[0])}, {_faults_at(history, clock, _seen_ns(ops[0]))}{sentence}"
+        if server := _server(ops[0]):
+            sentence += f". The offending operation was answered by server {server}"
         rows = _rows(history, clock, ops[:OPS_SHOWN])
     return Explanation(escaped(f"{sentence[:1].upper()}{sentence[1:]}."), rows, finding["sentence"])
 
@@ -89,6 +92,15 @@ def _evidence(history: History, finding: dict[str, Any]) -> list[Op | Call]:
     calls = finding.get("calls")
     records: Sequence[Op | Call] = history.calls if calls else history.ops
     return [records[at] for at in calls or finding["ops"] if at < len(records)]
+
+
+def _server(op: Op | Call) -> str:
+    """The server that answered, if known. A history from elsewhere may number its servers."""
+    return (
+        cut(str(op.node), SERVER_NAME_MAX)
+        if op.node is not None and op.outcome is Outcome.OK
+        else ""
+    )
 
 
 def _seen_ns(op: Op | Call) -> int:
@@ -165,6 +177,8 @@ def _rows(history: History, clock: _Clock, ops: list[Op | Call]) -> list[Row]:
             when = when if history.has_times else f"line {op.line}"
         else:
             text = request(op, names) + (f" → revision {op.revision}" if op.revision >= 0 else "")
+        if server := _server(op):
+            text += f" (server {server})"
         kind = "violation" if op is ops[0] else op.outcome.value
         # An operation without a known outcome may take effect at any later time.
         end_ns = FOREVER if op.outcome is Outcome.INFO else op.complete_ns

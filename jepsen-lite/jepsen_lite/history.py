@@ -56,6 +56,7 @@ class Op:
     revision: int = UNKNOWN_REVISION
     error: str | None = None
     node: str | None = None
+    """The server that answered its last request."""
     id: int = -1
     line: int = field(default=0, compare=False)
     """Its line in the file that it was read from, or 0."""
@@ -108,6 +109,8 @@ class Call:
     sent_again: bool = False
     op: int = -1
     id: int = -1
+    node: str | None = None
+    """The server that answered."""
 
 
 @dataclass(slots=True)

@@ -97,7 +97,8 @@ def call_line(call: Call) -> str:
                 call.level,
                 int(call.sent_again),
                 call.op,
-            ]
+            ],
+            **({"node": call.node} if call.node else {}),
         }
     )
 
@@ -257,7 +258,7 @@ def _take(history: History, record: Json, line: int) -> None:
     if "f" in record:
         history.add(_op(record)).line = line
     elif "call" in record:
-        call = _call(record["call"])
+        call = _call(record["call"], record.get("node"))
         call.id = len(history.calls)
         history.calls.append(call)
     elif "fault" in record:
@@ -318,7 +319,7 @@ def _op(record: dict[str, Json]) -> Op:
     )
 
 
-def _call(fields: Json) -> Call:
+def _call(fields: Json, node: Json) -> Call:
     _need(isinstance(fields, list) and len(fields) == _CALL_FIELDS, "call: expected 13 fields")
     for value, kind in zip(fields, _CALL_TYPES, strict=True):
         _need(isinstance(value, kind), f"call: {value!r:.40} is not {kind.__name__}")
@@ -342,6 +343,7 @@ def _call(fields: Json) -> Call:
         level,
         bool(again),
         op,
+        node=node,
     )
 
 

@@ -82,7 +82,10 @@ class Recorder:
             op.outcome, op.result, op.revision = Outcome.OK, answer.result, answer.revision
         op.complete_ns = now_ns()
         # A session that ended meanwhile (by this very operation, perhaps) is the one that did it.
-        op.session, op.node = store.session_id or session, store.node
+        op.session = store.session_id or session
+        # An operation such as a read from a cache asks no server.
+        if op.is_ok and (reply := store.last_reply) and reply.at_ns > op.invoke_ns:
+            op.node = reply.server
         return self.note(op)
 
     def note(self, op: Op) -> Op:

@@ -150,12 +150,15 @@ class RecordedSession(Session):
     def __init__(
         self,
         writer: Writer,
+        on_reply: Callable[[], str],
         settings: SessionSettings,
         spread: Callable[[], float],
         on_push: Callable[[Incoming], None],
     ) -> None:
+        """``on_reply`` is called when a request is answered, and returns the server's name."""
         super().__init__(settings, spread, on_push)
         self._writer = writer
+        self._on_reply = on_reply
         self._waiting: dict[_Waiting, None] = {}
         self.last_delete: Call | None = None
         """Its revision is needed to check watch events, and the client does not return it."""
@@ -219,6 +222,8 @@ class RecordedSession(Session):
         del self._waiting[waiting]
         call = waiting.call
         call.outcome, call.complete_ns = outcome, time.monotonic_ns()
+        if outcome is Outcome.OK:
+            call.node = self._on_reply()
         self._writer.call(call)
 
     def _note(self) -> None:

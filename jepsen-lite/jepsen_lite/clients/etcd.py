@@ -87,7 +87,8 @@ class EtcdStore(Store):
         """An answer of the present endpoint; after an error another one is used. Raises
         UnavailableError if nothing was sent, InDoubtError otherwise."""
         assert self._session is not None
-        url = f"http://{self._hosts[self._at]}/v3/kv/{call}"
+        address = self._hosts[self._at]
+        url = f"http://{address}/v3/kv/{call}"
         try:
             async with self._session.post(url, data=json.dumps(body)) as response:
                 answer = json.loads(await response.read())
@@ -100,6 +101,7 @@ class EtcdStore(Store):
         if "error" in answer:
             self._move()
             raise InDoubtError(str(answer["error"]))
+        self.note_reply(address)
         return answer
 
     def _move(self) -> None:

@@ -89,12 +89,10 @@ class NativeStore(Store):
         name: str = "jepsen-lite",
         session_timeout_s: float,
         request_timeout_s: float,
-        node: str | None = None,
         tls: ssl.SSLContext | None = None,
         takeover_s: float = 0.0,
         auth: Sequence[tuple[str, str]] = (),
     ) -> None:
-        self._node = node
         self.session_timeout_s = session_timeout_s
         self._dial = _Dial(tls)
         self._writer = writer
@@ -110,16 +108,16 @@ class NativeStore(Store):
         self._is_open = False
 
     def _make_session(self, *arguments: Any) -> RecordedSession:
-        self._session = RecordedSession(self._writer, *arguments)
+        self._session = RecordedSession(self._writer, self._replied, *arguments)
         return self._session
 
     @property
     def session_id(self) -> int:
         return self.client.session_id
 
-    @property
-    def node(self) -> str | None:
-        return self._node
+    def _replied(self) -> str:
+        # The dialer cannot tell: it also opens the connections with which the client surveys hosts.
+        return self.note_reply(str(self.client._connector.host))  # noqa: SLF001
 
     async def open(self) -> None:
         await ask(self.client.start(OPEN_WITHIN_S))

@@ -7,8 +7,10 @@ every checker unsound.
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 from jepsen_lite.history import UNKNOWN_REVISION
@@ -103,20 +105,30 @@ class Remove(NamedTuple):
 Part = Check | Put | Make | Remove
 
 
+class Replied(NamedTuple):
+    """Which server answered a request, and when."""
+
+    server: str
+    at_ns: int
+
+
 class Store(ABC):
     """One client with a session of its own. Paths begin with a slash."""
 
     kind: str
+    server_names: Mapping[str, str] = MappingProxyType({})
+    """By address. Any other server is named by its address."""
+    last_reply: Replied | None = None
 
     @property
     @abstractmethod
     def session_id(self) -> int:
         """The present session, 0 if there is none."""
 
-    @property
-    def node(self) -> str | None:
-        """The node this client is bound to, if it is bound to one."""
-        return None
+    def note_reply(self, address: str) -> str:
+        """Remember that the server at ``address`` has just answered, and return its name."""
+        self.last_reply = Replied(self.server_names.get(address, address), time.monotonic_ns())
+        return self.last_reply.server
 
     @abstractmethod
     async def open(self) -> None:

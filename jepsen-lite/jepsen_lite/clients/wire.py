@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kazoo import exceptions
 from kazoo.client import KazooClient
+from kazoo.handlers.threading import SequentialThreadingHandler
 
+from coord_client.hosts import Host
 from jepsen_lite.clients.store import (
     Check,
     ConflictError,
@@ -54,6 +56,17 @@ def translated(error: Exception) -> StoreError:
     return InDoubtError(f"{type(error).__name__} {error}")
 
 
+class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
+    """Remembers the address of the latest connection, which kazoo does not expose."""
+
+    address = ""
+
+    def create_connection(self, address: tuple[str, int], **options: Any) -> Any:
+        connection = super().create_connection(address=address, **options)
+        self.address = str(Host(*address))
+        return connection
+
+
 class KazooStore(Store):
     """A session over ZooKeeper's protocol.
 
@@ -77,6 +90,7 @@ class KazooStore(Store):
         files = zip(("ca", "certfile", "keyfile"), tls or (), strict=False)
         self._client: Any = KazooClient(
             hosts=hosts,
+            handler=_Handler(),
             timeout=session_timeout_s,
             connection_retry=_RETRY,
             command_retry={"max_tries": 0},
@@ -111,7 +125,14 @@ class KazooStore(Store):
         """The answer to a request. Raises StoreError."""
         loop = asyncio.get_running_loop()
         answered = asyncio.Event()
-        asked.rawlink(lambda _: loop.call_soon_threadsafe(answered.set))
+
+        def completed(address: str) -> None:
+            if asked.exception is None or isinstance(translated(asked.exception), RefusedError):
+                self.note_reply(address)
+            answered.set()
+
+        # The address is read in kazoo's thread: it may have reconnected before the loop runs.
+        asked.rawlink(lambda _: loop.call_soon_threadsafe(completed, self._client.handler.address))
         try:
             async with asyncio.timeout(self._timeout_s):
                 await answered.wait()
