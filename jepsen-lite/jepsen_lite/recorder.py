@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -36,11 +37,17 @@ class Counts:
     """Longest time without a successful operation."""
     errors: dict[str, int] = field(default_factory=dict)
     """How often each kind of error was met."""
+    ok_by_name: Counter[str] = field(default_factory=Counter)
+
+    def ok_except(self, names: frozenset[str]) -> int:
+        """The number of successful operations that have none of these names."""
+        return self.ok - sum(self.ok_by_name[name] for name in names)
 
     def add(self, op: Op) -> None:
         """Count one."""
         if op.outcome is Outcome.OK:
             self.ok += 1
+            self.ok_by_name[op.f] += 1
             if self.latest_ok_ns:
                 self.longest_gap_ns = max(self.longest_gap_ns, op.complete_ns - self.latest_ok_ns)
             self.latest_ok_ns = op.complete_ns

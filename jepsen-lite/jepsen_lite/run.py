@@ -142,7 +142,7 @@ class Run:
                     writer,
                     random.Random(f"{self.settings.seed}/schedule"),
                     self.seen.cannot_say,
-                    lambda: counts.ok,
+                    lambda: counts.ok_except(kind.local_ops),
                 )
                 try:
                     await self._drive(cluster, traffic, writer)
@@ -305,6 +305,12 @@ class Run:
             seen.cannot_say(f"only {counts.ok} operations succeeded; the minimum is {ok_min}")
         for text in self.schedule.unproven:
             seen.cannot_say(f"fault {text} had no verified effect")
+        if self.schedule.was_mostly_idle:
+            seen.cannot_say(
+                f"almost no operations succeeded before or during {self.schedule.idle} of the"
+                f" {self.schedule.struck} faults; give the cluster time to recover with a longer"
+                " --rests, or wait for it with --ok"
+            )
         seen.figures |= {
             "ok": counts.ok,
             "fail": counts.fail,

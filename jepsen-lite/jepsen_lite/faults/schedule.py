@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 
 RECOVERY_S_MAX: Final = 60.0
 POLL_S: Final = 0.2
+BUSY_OK_MIN: Final = 3
+"""With fewer successful operations during it and the rest before it, an injection is idle. The
+rest counts because nothing can succeed during a fault that removes the quorum."""
+IDLE_TOLERATED: Final = 2
+"""In a short run, a single slow recovery can span this many injections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +65,14 @@ class Schedule:
         self.struck = 0
         self.unproven = [text for text, _ in faults]
         """What was not seen to take effect yet."""
+        self.idle = 0
+        """The number of injections that met almost no successful operations."""
+        self._ok_when_healed: dict[Fault, int] = {}
+
+    @property
+    def was_mostly_idle(self) -> bool:
+        """Whether so many injections were idle that the run says little about the faults."""
+        return self.idle > IDLE_TOLERATED and 2 * self.idle >= self.struck
 
     async def run_for(self, seconds: float) -> None:
         """Let faults happen for this long; then all are healed."""
@@ -102,6 +115,10 @@ class Schedule:
             record.end_ns = now_ns()
             self._writer.fault(record)
             self.struck += 1
+            succeeded = self._succeeded()
+            if succeeded - self._ok_when_healed.get(fault, 0) < BUSY_OK_MIN:
+                self.idle += 1
+            self._ok_when_healed[fault] = succeeded
 
     async def _proof(self, fault: Fault) -> str:
         """How it was seen to work. Raises NoEffectError."""

@@ -78,6 +78,7 @@ class TreeCaches(RecipeWorkload):
     name = model = "tree-cache"
     summary = "tree caches, which must equal the tree at one revision"
     workers = 6
+    local_ops = frozenset({"read"})
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)

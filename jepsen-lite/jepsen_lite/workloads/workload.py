@@ -62,6 +62,8 @@ class Workload(ABC):
     """Kinds of client it can use."""
     ok_min: ClassVar[int] = 50
     """Fewer successful operations prove nothing."""
+    local_ops: ClassVar[frozenset[str]] = frozenset({"claim", "expired", "gone"})
+    """Operations that keep succeeding while the cluster is down."""
     summary: ClassVar[str]
     workers: ClassVar[int] = 10
     takeover_s: ClassVar[float] = 0.0
