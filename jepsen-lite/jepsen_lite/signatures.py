@@ -96,6 +96,12 @@ _AVAILABLE: Final = {"available": (_INT, _INT)}
 _DELIVERY: Final = _object(item=_TEXT, token=_INT)
 _TREE: Final = _object(version=_INT, tree=_map(_TEXT))
 SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
+    "app": {
+        **dict.fromkeys(("begin", "end", "attempt", "effect"), (_optional(_INT), _UNUSED)),
+        **dict.fromkeys(("start", "exit", "working", "kill", "terminate", "pause"), _BARE),
+        **dict.fromkeys(("resume", "disconnect", "reconnect", "clock", "healed", "stop"), _BARE),
+        "problem": (_TEXT, _UNUSED),
+    },
     "append": {"txn": (_optional(_STEPS), _STEPS)},
     "bank": {"read": (_UNUSED, _map(_NUMBER)), "transfer": _BARE},
     "cas-register": {**_REGISTER, "cas": (_tuple(_ANY, _ANY), _optional(_BOOL))},

@@ -16,6 +16,7 @@ from jepsen_lite.checkers import (
     bank,
     caches,
     counter,
+    exclusive,
     fencing,
     holders,
     jobs,
@@ -50,6 +51,10 @@ CHECKERS: Final[dict[str, Checker]] = {
     "counter": Checker(
         "every read is consistent with each increment being applied once", counter.check
     ),
+    "exclusive": Checker(
+        "copies did not overlap avoidably, no stale token was accepted, and the work resumed",
+        exclusive.check,
+    ),
     "fencing": Checker(
         "fencing tokens increase, and writes with stale tokens are rejected", fencing.check
     ),
@@ -83,6 +88,7 @@ CHECKERS: Final[dict[str, Checker]] = {
 }
 
 MODELS: Final[dict[str, tuple[str, ...]]] = {
+    "app": ("exclusive",),
     "append": ("append",),
     "bank": ("bank",),
     "cas-register": ("linearizability",),

@@ -1,0 +1,15 @@
+#!/bin/sh
+# A leader's job that reports its work. Test it with:
+#   jepsen-lite run --app 'coord elect --again /job -- sh job.sh'
+
+report() {
+    echo "$JEPSEN_LITE_COPY:$$ $1 job $COORD_TOKEN" >> "${JEPSEN_LITE_REPORTS:-/dev/null}"
+}
+
+trap 'report end; exit' TERM
+report begin
+while true; do
+    report attempt
+    coord txn "guard $COORD_GUARD $COORD_TOKEN" "set /job done" && report effect
+    sleep 1
+done

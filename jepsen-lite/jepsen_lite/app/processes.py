@@ -1,0 +1,106 @@
+"""A shell command with all the processes that it starts. Needs Linux's /proc."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+from typing import NamedTuple
+
+
+class _Status(NamedTuple):
+    parent: int
+    session: int
+
+
+def _status(pid: int) -> _Status | None:
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return None
+    return _Status(int(fields[1]), int(fields[3])) if fields and fields[0] not in b"ZX" else None
+
+
+def is_alive(pid: int) -> bool:
+    """Whether the process exists and is not a zombie."""
+    return _status(pid) is not None
+
+
+class ProcessTree:
+    """Starts the command in a new session. A wrapper such as ``coord elect`` puts the real program
+    into another process group, so signalling the first group would not be enough."""
+
+    def __init__(self, command: str, environment: Mapping[str, str], log_file: Path) -> None:
+        with log_file.open("ab") as log:
+            self._shell = subprocess.Popen(
+                ["/bin/sh", "-c", command],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment,
+                start_new_session=True,
+            )
+        self._sessions = {self._shell.pid}
+        # Its input ends when we do, even if we are killed and cannot clean up.
+        self._watchdog = subprocess.Popen(
+            ["/bin/sh", "-c", f"read line; kill -s KILL -- -{self._shell.pid}"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+
+    @property
+    def exit_status(self) -> int | None:
+        """That of the command, or None while it runs."""
+        return self._shell.poll()
+
+    def pids(self) -> set[int]:
+        """The live processes in the command's session and in those that they have started."""
+        everyone = (int(path.name) for path in Path("/proc").iterdir() if path.name.isdigit())
+        table = {pid: status for pid in everyone if (status := _status(pid))}
+        found: set[int] = set()
+        while more := {
+            pid
+            for pid, status in table.items()
+            if pid not in found and (status.session in self._sessions or status.parent in found)
+        }:
+            found |= more
+            self._sessions |= {table[pid].session for pid in more}
+        self._sessions = {table[pid].session for pid in found}  # An unused id may be reassigned.
+        return found
+
+    def terminate(self) -> None:
+        """Send SIGTERM to the first process group only, because wrappers forward it."""
+        if self.pids():
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._shell.pid, signal.SIGTERM)
+
+    def pause(self) -> None:
+        """Stop every process, including those that are forked meanwhile."""
+        stopped: set[int] = set()
+        while running := self.pids() - stopped:
+            _send(running, signal.SIGSTOP)
+            stopped |= running
+
+    def resume(self) -> None:
+        """Continue every process."""
+        _send(self.pids(), signal.SIGCONT)
+
+    def kill(self) -> None:
+        """Kill every process. They are stopped first, so that none reacts to another's death."""
+        self.pause()
+        _send(self.pids(), signal.SIGKILL)
+        if self._watchdog.returncode is None:
+            self._watchdog.kill()
+            self._watchdog.communicate()
+        self._shell.wait()
+
+
+def _send(pids: set[int], number: signal.Signals) -> None:
+    for pid in sorted(pids):
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)

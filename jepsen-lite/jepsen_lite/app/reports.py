@@ -1,0 +1,123 @@
+"""Reads the file to which all copies append their reports.
+
+Appends to one file have a true order, which lines from several pipes would not have. The times in
+the history are those of reading, made strictly increasing so that they keep this order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote
+
+from jepsen_lite.checkers.exclusive import Monitor, Work
+from jepsen_lite.history import Json, Op, Outcome
+from jepsen_lite.recorder import Recorder, now_ns
+from jepsen_lite.wording import shown
+
+POLL_S: Final = 0.02
+_FORMAT: Final = "COPY[:PID] begin|end|attempt|effect NAME [INTEGER_TOKEN]"
+_HEADER: Final = f"# {_FORMAT}\n".encode()
+_LINE: Final = re.compile(
+    r"(\d{1,9})(?::(\d{1,9}))?\s+(begin|end|attempt|effect)\s+(\S+)(?:\s+(-?\d{1,40}))?"
+)
+HARNESS: Final = "the test"
+
+
+class Reports:
+    """Records the reports of ``copies`` copies, and the test's own events between them."""
+
+    def __init__(self, path: Path, copies: int, recorder: Recorder, monitor: Monitor) -> None:
+        self.path = path
+        self.monitor = monitor
+        self.pids: dict[tuple[object, object], int] = {}
+        """By copy and name, the process that began the work, or 0 if it did not say."""
+        self.is_broken = False
+        """A report was lost. Later ones are dropped, since a lost ``end`` looks like an overlap."""
+        self._copies = copies
+        self._recorder = recorder
+        self._offset = path.write_bytes(_HEADER)
+        self._unfinished = b""
+        self._latest_ns = 0
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether more testing could not change the verdict."""
+        return self.is_broken or bool(self.monitor.judgement.found)
+
+    def read(self) -> None:
+        """Record the lines that have been appended since the last call."""
+        with self.path.open("a+b") as file:
+            file.seek(0)
+            if file.read(len(_HEADER)) != _HEADER:
+                self._reject("the program overwrote the report file; it must append, as with >>")
+            file.seek(self._offset)
+            *lines, self._unfinished = (self._unfinished + file.read()).split(b"\n")
+            self._offset = file.tell()
+        for line in lines:
+            if text := line.decode(errors="replace").strip():
+                self._parse(text)
+
+    def finish(self) -> None:
+        """Read for the last time."""
+        self.read()
+        if self._unfinished and not self.monitor.works:
+            self._reject("the program's reports do not end with a newline")
+
+    def mark(self, process: str, event: str) -> None:
+        """Record an event after everything that has been reported so far."""
+        self.read()
+        self._record(process, event, None, None)
+
+    def mark_work(self, work: Work, event: str) -> None:
+        """Record an observation about ``work``, unless its end has been reported meanwhile."""
+        self.read()
+        if work in self.monitor.active.values():
+            self._record(str(work.begin.process), event, work.begin.key, None)
+
+    def problem(self, text: str) -> None:
+        """Record why the run cannot be valid, so that ``check`` knows it too."""
+        self._record(HARNESS, "problem", None, text)
+
+    async def wait_until(self, condition: Callable[[], object], within_s: float) -> bool:
+        """Wait for ``condition`` or a verdict. Return False if the time ran out first."""
+        deadline_s = time.monotonic() + within_s
+        while True:
+            self.read()
+            if self.is_decided or condition():
+                return True
+            if time.monotonic() >= deadline_s:
+                return False
+            await asyncio.sleep(POLL_S)
+
+    async def sleep(self, seconds: float) -> None:
+        """Let time pass, unless there is a verdict."""
+        await self.wait_until(lambda: False, seconds)
+
+    def _parse(self, line: str) -> None:
+        match = _LINE.fullmatch(line)
+        if not match or not 1 <= int(match[1]) <= self._copies:
+            self._reject(
+                f"malformed report {shown(line)}; expected {_FORMAT},"
+                " where COPY is the value of JEPSEN_LITE_COPY"
+            )
+            return
+        number, pid, event, name, token = match.groups()
+        copy, name = f"copy {int(number)}", unquote(name)
+        if event == "begin":
+            self.pids[copy, name] = int(pid or 0)
+        self._record(copy, event, name, int(token) if token else None)
+
+    def _reject(self, reason: str) -> None:
+        self.problem(reason)
+        self.is_broken = True
+
+    def _record(self, process: str, event: str, name: str | int | None, value: Json) -> None:
+        if not self.is_broken:
+            time_ns = self._latest_ns = max(now_ns(), self._latest_ns + 1_000)
+            op = Op(process, event, name, value, time_ns, time_ns, Outcome.OK)
+            self.monitor.add(self._recorder.note(op))

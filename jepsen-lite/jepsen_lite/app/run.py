@@ -1,0 +1,162 @@
+"""A run whose clients are copies of the user's program.
+
+Faults on copies take turns with those on servers. A new Raft leader renews every session, so under
+continual server faults a paused copy would never be replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import random
+import time
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Final
+
+from jepsen_lite import client_factory
+from jepsen_lite.app import faults
+from jepsen_lite.app.copies import Copy
+from jepsen_lite.app.reports import HARNESS, Reports
+from jepsen_lite.checkers.exclusive import Monitor
+from jepsen_lite.clusters import ports, starting
+from jepsen_lite.clusters.cluster import Ability, Cluster
+from jepsen_lite.faults import catalogue
+from jepsen_lite.faults.schedule import Rhythm, Schedule
+from jepsen_lite.history import Fault, History
+from jepsen_lite.history_file import Writer
+from jepsen_lite.recorder import Recorder, now_ns
+from jepsen_lite.run import HISTORY, Result, Run, check_file, require_client
+
+REPORTS: Final = "reports.txt"
+FAILED_STARTS_MAX: Final = 3
+
+
+class AppRun(Run):
+    """Shares the cluster's life cycle and the result with a run of a built-in workload."""
+
+    async def run(self) -> Result:
+        """Run the test. Raises ClusterError if the cluster does not start, UnknownFaultError."""
+        settings = self.settings
+        on_copies = faults.select(settings.faults)
+        kinds = {t: catalogue.kind_of(t)[0] for t in settings.faults if t not in on_copies}
+        self.directory.mkdir(parents=True)
+        needed = frozenset[Ability]().union(*(kind.needs for kind in kinds.values()))
+        cluster = starting.make(settings, self.directory, needed)
+        for kind in kinds.values():
+            require_client(self._client(cluster), cluster, kind)
+        rng = random.Random(f"{settings.seed}/app")
+        on_servers = [(text, catalogue.make(text, cluster, rng)) for text in kinds]
+        path = self.directory / HISTORY
+        async with self._running(cluster):
+            with Writer(path, History("app", "app", await self._meta(cluster))) as writer:
+                self.recorder = Recorder(writer)
+                cluster.open_store = partial(client_factory.open_store, settings, cluster, writer)
+                file = self.directory.resolve() / REPORTS
+                reports = Reports(file, settings.copies, self.recorder, Monitor())
+                rhythm = Rhythm(settings.lasts_s, settings.rests_s)
+                self.schedule = Schedule(on_servers, rhythm, writer, rng, reports.problem)
+                async with self._copies(cluster, reports) as copies:
+                    if await self._wait_started(copies, reports):
+                        await self._inject_faults(copies, reports, rng)
+                        await self._recover(cluster, reports)
+                    reports.finish()
+        self._enter("checking")
+        self.figures |= {"ok": self.recorder.counts.ok, "strikes": self.schedule.struck}
+        self.figures["outputs"] = [copy.log_file.name for copy in copies]
+        return self._result(*await asyncio.to_thread(check_file, path, self.seen))
+
+    @contextlib.asynccontextmanager
+    async def _copies(self, cluster: Cluster, reports: Reports) -> AsyncIterator[list[Copy]]:
+        settings = self.settings
+        copies = [Copy(n + 1, settings.app, reports) for n in range(settings.copies)]
+        async with contextlib.AsyncExitStack() as stack:
+            free = stack.enter_context(contextlib.closing(ports.free_ports(settings.first_port)))
+            for copy in copies:
+                await stack.enter_async_context(copy.routed(cluster, free))
+            group = await stack.enter_async_context(asyncio.TaskGroup())
+            for copy in copies:
+                stack.callback(group.create_task(copy.supervise()).cancel)
+            yield copies
+
+    async def _wait_started(self, copies: list[Copy], reports: Reports) -> bool:
+        self._enter("waiting for the program's first report")
+
+        def is_ready() -> bool:
+            return bool(reports.monitor.works) and all(copy.has_connected for copy in copies)
+
+        def is_failing() -> bool:
+            return all(copy.exits >= FAILED_STARTS_MAX for copy in copies)
+
+        await reports.wait_until(lambda: is_ready() or is_failing(), self.settings.app_timeout_s)
+        if not reports.is_decided and not is_ready():
+            if is_failing():
+                reports.problem("the program keeps exiting")
+            elif absent := [copy.name for copy in copies if not copy.has_connected]:
+                reports.problem(f"{', '.join(absent)} never connected to COORD_HOSTS")
+        return is_ready()
+
+    async def _inject_faults(
+        self, copies: list[Copy], reports: Reports, rng: random.Random
+    ) -> None:
+        """Inject every fault once, and then go on until the time is up."""
+        assert self.schedule is not None
+        settings = self.settings
+        self._enter("running")
+        self.traffic_since_s = time.monotonic()
+        turns: list[str | None] = [*faults.select(settings.faults)]
+        if self.schedule.unproven:
+            turns.append(None)  # All server faults together.
+        for done, text in enumerate(itertools.cycle(turns)):
+            if done >= len(turns) and time.monotonic() > self.traffic_since_s + settings.time_s:
+                return
+            await reports.sleep(settings.rests_s * rng.uniform(0.5, 1.5))
+            if not await reports.wait_until(lambda: reports.monitor.active, settings.app_timeout_s):
+                reports.problem(f"no copy was seen at work for {settings.app_timeout_s:g} s")
+                return
+            if reports.is_decided:
+                return
+            if text is None:
+                if any(name.startswith("clock") for name in settings.faults):
+                    reports.mark(HARNESS, "clock")
+                await self.schedule.run_for(1.5 * settings.lasts_s)
+            elif not await self._inject(text, faults.choose(text, copies, reports, rng), reports):
+                return
+
+    async def _inject(self, text: str, copy: Copy, reports: Reports) -> bool:
+        assert self.schedule is not None
+        assert self.recorder is not None
+        timeout_s = self.settings.app_timeout_s
+        record = Fault(text, [copy.name], now_ns())
+        self.schedule.active[text] = record.targets
+        record.verified = await faults.inject(text, copy, reports, timeout_s)
+        record.end_ns = now_ns()
+        del self.schedule.active[text]
+        self.schedule.struck += 1
+        self.recorder.writer.fault(record)
+        if not record.verified and not reports.is_decided:
+            reports.problem(
+                f"no copy took over from {copy.name} within {timeout_s:g} s of {text}; either the"
+                " others have stopped trying, or the session timeout needs a longer --app-timeout"
+            )
+        return bool(record.verified)
+
+    async def _recover(self, cluster: Cluster, reports: Reports) -> None:
+        if reports.is_decided:
+            return
+        self._enter("healing")
+        cluster.network.clear()
+        await self._heal(cluster)
+        if self.seen.found:  # The program cannot be expected to work without a cluster.
+            return
+        await reports.sleep(self.settings.rests_s)
+        reports.mark(HARNESS, "healed")
+        monitor, before = reports.monitor, len(reports.monitor.works)
+
+        def has_recovered() -> bool:
+            has_worked = bool(monitor.active) or len(monitor.works) > before
+            return has_worked and not any(work.successors for work in monitor.active.values())
+
+        await reports.wait_until(has_recovered, self.settings.app_timeout_s)
+        reports.mark(HARNESS, "stop")

@@ -1,0 +1,34 @@
+"""The result of a program's test, for a terminal."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from jepsen_lite.checkers.exclusive import conclusion
+from jepsen_lite.run import Result
+from jepsen_lite.verdict import Verdict
+from jepsen_lite.wording import counted
+
+OUTPUT_LINES: Final = 6
+
+
+def lines(result: Result) -> list[str]:
+    """The verdict with its reason, the figures, and where each copy's output is."""
+    judgement, explanation = result.judgements[-1], result.explanation
+    first = explanation.sentence if explanation else conclusion(judgement.to_json())
+    text = [f"{result.verdict.value.upper()}: {first}"]
+    text += explanation.timeline() if explanation else []
+    text += [f"  {finding.sentence}" for finding in result.judgements[0].findings]
+    text += [f"  inconclusive: {reason}" for reason in judgement.reasons if reason not in first]
+    if judgement.figures:
+        text.append(
+            f"{counted(result.figures['strikes'], 'fault')}; longest time without a leader"
+            f" {judgement.figures['longest_without_leader_s']:.1f} s"
+        )
+    for name in result.figures["outputs"]:
+        text.append(f"output: {result.directory / name}")
+        if result.verdict is Verdict.UNKNOWN:
+            with (result.directory / name).open(encoding="utf-8", errors="replace") as log:
+                text += [f"    {line.rstrip()}" for line in deque(log, OUTPUT_LINES)]
+    return text
