@@ -89,6 +89,7 @@ if TYPE_CHECKING:
         Semaphore,
         WorkQueue,
     )
+    from coord_client.reporting import ExclusiveWork
     from coord_client.shutdown import exit_on_sigterm, run
     from coord_client.tls import tls_context
 else:
@@ -98,7 +99,15 @@ else:
         if name == "recipes":  # Released programs can reach it without an import of their own.
             return importlib.import_module("coord_client.recipes")
         if name in __all__:
-            for part in ("recipes", "shutdown", "caches", "discovery", "discovery.balancer", "tls"):
+            for part in (
+                "recipes",
+                "shutdown",
+                "caches",
+                "discovery",
+                "discovery.balancer",
+                "tls",
+                "reporting",
+            ):
                 module = importlib.import_module(f"coord_client.{part}")
                 if hasattr(module, name):
                     return getattr(module, name)
@@ -133,6 +142,7 @@ __all__ = [
     "DecodeError",
     "Digest",
     "DoubleBarrier",
+    "ExclusiveWork",
     "ForeignPathError",
     "Group",
     "GroupView",

@@ -6,6 +6,7 @@ import contextlib
 import os
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Self
 from urllib.parse import quote
 
@@ -51,5 +52,5 @@ class ExclusiveWork:
         if path := os.environ.get("JEPSEN_LITE_REPORTS"):
             copy = f"{os.environ.get('JEPSEN_LITE_COPY')}:{os.getpid()}"
             token = "" if self._token is None else f" {self._token}"
-            with open(path, "ab", buffering=0) as file:  # noqa: PTH123 - pathlib is slow to import
+            with Path(path).open("ab", buffering=0) as file:
                 file.write(f"{copy} {event} {quote(self._name) or '-'}{token}\n".encode())

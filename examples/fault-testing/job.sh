@@ -1,6 +1,6 @@
 #!/bin/sh
 # A leader's job that reports its work. Test it with:
-#   jepsen-lite run --app 'coord elect --again /job -- sh job.sh'
+#   jepsen-lite run --app 'coord elect --again /job/leader -- sh job.sh'
 
 report() {
     echo "$JEPSEN_LITE_COPY:$$ $1 job $COORD_TOKEN" >> "${JEPSEN_LITE_REPORTS:-/dev/null}"

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import math
 import os
+import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from jepsen_lite.workloads import WORKLOADS
 NODES_MAX: Final = 9
 OBSERVERS_MAX: Final = 4
 """The links between all servers must fit into one block of ports."""
+COPIES_MAX: Final = 20
 RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")
 _TLS_PATHS: Final = {
@@ -114,11 +116,21 @@ def add_run(parser: argparse.ArgumentParser) -> None:
     add("--workload", choices=WORKLOADS, metavar="NAME",
         help="workload to run instead of a scenario")  # fmt: skip
     add("--faults", default="", metavar="NAME[:TARGET],…",
-        help="faults to inject, such as kill:leader,partition (default: none)")  # fmt: skip
+        help="faults to inject, such as kill:leader,partition "
+        "(default: none; with --app, every app-* fault and kill:leader)")  # fmt: skip
     add("--nodes", type=int, choices=range(1, NODES_MAX + 1), default=USUAL.nodes, metavar="N",
         help="number of voting servers (default: %(default)s)")  # fmt: skip
     add("--seed", type=int, default=USUAL.seed,
         help="random seed for operations and faults (default: %(default)s)")  # fmt: skip
+    add = parser.add_argument_group("your own program").add_argument
+    add("--app", default="", metavar="COMMAND",
+        help="test copies of this shell command instead of a workload; it must connect to"
+        " $COORD_HOSTS and report its work, as with coord_client.ExclusiveWork")  # fmt: skip
+    add("--copies", type=lambda text: count(text, 2, COPIES_MAX), default=USUAL.copies,
+        metavar="N", help="number of copies (default: %(default)s)")  # fmt: skip
+    add("--app-timeout", dest="app_timeout_s", type=_duration, default=USUAL.app_timeout_s,
+        metavar="S", help="seconds that a copy may take to start or take over; use three times"
+        " the program's session timeout (default: %(default)g)")  # fmt: skip
     _add_common(parser)
 
 
@@ -209,6 +221,19 @@ def _add_traffic(group: argparse._ArgumentGroup) -> None:
     add("--request-timeout", dest="request_timeout_s", type=_duration,
         default=USUAL.request_timeout_s, metavar="S",
         help="request timeout in seconds (default: %(default)g)")  # fmt: skip
+
+
+def check_app(options: argparse.Namespace) -> None:
+    """Raise UsageError if the other options do not go with ``--app``."""
+    if not options.app.strip():
+        raise UsageError("--app needs a command, such as 'python service.py'")
+    if options.scenario:
+        raise UsageError("--app cannot be used with a scenario")
+    refuse(options, "with --app", "--workload", "--hosts", "--compose-file")
+    if options.cluster not in {"local", "zookeeper"}:
+        raise UsageError("--app needs --cluster local or zookeeper")
+    if sys.platform != "linux":
+        raise UsageError("--app needs Linux")
 
 
 def resolve_cluster(options: argparse.Namespace) -> None:

@@ -13,6 +13,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from jepsen_lite import arguments, checking, matrix, report
+from jepsen_lite.app import faults as app_faults
+from jepsen_lite.app import summary as app_summary
+from jepsen_lite.app.run import AppRun
 from jepsen_lite.arguments import UsageError
 from jepsen_lite.clusters.cluster import ClusterError
 from jepsen_lite.clusters.starting import CLUSTERS, OURS
@@ -49,6 +52,7 @@ Exit status: 0 valid, 1 invalid, 2 usage error, 3 unknown (no violation was foun
 test was inconclusive), 4 the cluster could not be started."""
 EXAMPLES: Final = f"""\
 examples:
+  jepsen-lite run --app 'python service.py' --faults app-partition,app-term
   jepsen-lite run --workload register --faults kill:leader,partition --time 30
   jepsen-lite run --workload lock --faults pause:leader,clock-drift --nodes 5 --seed 7
   jepsen-lite run --workload register --hosts db1:2181,db2:2181,db3:2181
@@ -82,6 +86,11 @@ def settings_of(options: argparse.Namespace, workload: str, faults: Sequence[str
 
 def _run(options: argparse.Namespace) -> int:
     workload, faults = options.workload, tuple(filter(None, options.faults.split(",")))
+    if "--app" in options.given:
+        return _run_app(options, faults or app_faults.DEFAULT)
+    arguments.refuse(options, "without --app", "--copies", "--app-timeout")
+    if on_copies := app_faults.select(faults):
+        raise UsageError(f"fault {on_copies[0]} needs --app")
     arguments.resolve_cluster(options)
     if options.scenario:
         arguments.refuse(options, "with a scenario", "--workload", "--faults")
@@ -94,18 +103,36 @@ def _run(options: argparse.Namespace) -> int:
         arguments.warn_unused(options, "without faults", "--lasts", "--rests")
     if workload == "membership" and options.nodes <= VOTERS_MIN:
         warn(f"warning: with --nodes {options.nodes} the membership is read but never changed")
+    return _execute(Run, settings_of(options, workload, faults), as_json=options.json)
+
+
+def _run_app(options: argparse.Namespace, faults: Sequence[str]) -> int:
+    arguments.check_app(options)
+    unused = "--client", "--workers", "--rate", "--ok", "--session-timeout", "--request-timeout"
+    arguments.warn_unused(options, "on the program of --app", *unused)
+    arguments.resolve_cluster(options)
+    return _execute(AppRun, settings_of(options, "app", faults), as_json=options.json)
+
+
+def _execute(kind: type[Run], settings: Settings, *, as_json: bool) -> int:
     progress = Progress()
-    run = Run(settings_of(options, workload, faults), progress.show)
+    run = kind(settings, progress.show)
     try:
         result = execute(run)
     finally:
         progress.end()
     report.write(result.directory)
-    say(json.dumps(result.to_json()) if options.json else _told(result))
+    say(json.dumps(result.to_json()) if as_json else _told(result))
     return result.verdict.exit_code
 
 
 def _told(result: Result) -> str:
+    lines = app_summary.lines(result) if result.settings.app else _workload_summary(result)
+    lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
+    return "\n".join(map(escaped, lines))
+
+
+def _workload_summary(result: Result) -> list[str]:
     explanation = result.explanation
     meaning = explanation.sentence if explanation else MEANING[result.verdict]
     lines = [f"{result.verdict.value.upper()}: {meaning}"]
@@ -124,8 +151,7 @@ def _told(result: Result) -> str:
         f"{figures['ok']:,} ok, {figures['fail']:,} fail, {figures['info']:,} unknown;"
         f" {figures['strikes']} faults; longest gap {figures['longest_gap_s']} s"
     )
-    lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
-    return "\n".join(map(escaped, lines))
+    return lines
 
 
 # --- list -----------------------------------------------------------------------------------------
@@ -134,6 +160,7 @@ def _told(result: Result) -> str:
 def _list(options: argparse.Namespace) -> int:
     workloads = {name: kind.summary for name, kind in WORKLOADS.items()}
     faults = {name: (kind.summary, kind.words) for name, kind in FAULTS.items()}
+    faults |= {name: (kind.summary, app_faults.TARGETS) for name, kind in app_faults.KINDS.items()}
     if options.json:
         say(
             json.dumps(

@@ -91,7 +91,8 @@ class Run:
         seconds = time.strftime("%Y%m%d-%H%M%S")
         faults = "+".join(settings.faults).replace(":", "-") or "healthy"
         where = f"{settings.cluster}{settings.nodes}"
-        base = f"{seconds}-{where}-{settings.workload}-{faults}-{settings.seed}"
+        what = "app" if settings.app else f"{settings.workload}-{faults}"
+        base = f"{seconds}-{where}-{what}-{settings.seed}"
         self.directory = _unused(settings.out / base)
 
     async def run(self) -> Result:
@@ -107,9 +108,9 @@ class Run:
         needed = frozenset[Ability]().union(*(fault.needs for fault in kinds))
         cluster = starting.make(self.settings, self.directory, needed)
         client = self._client(cluster)
-        _require_client(client, cluster, kind)
+        require_client(client, cluster, kind)
         for fault in kinds:
-            _require_client(client, cluster, fault)
+            require_client(client, cluster, fault)
         if lack := cluster.lack_of(kind.needs):
             raise ClusterError(f"{kind.name}: {lack}")
         workload.cluster = cluster
@@ -150,7 +151,7 @@ class Run:
                     await workload.close()
         self._enter("checking")
         own = self._own(max(kind.ok_min, self.settings.ok))
-        return self._result(*await asyncio.to_thread(_check, path, own))
+        return self._result(*await asyncio.to_thread(check_file, path, own))
 
     @contextlib.asynccontextmanager
     async def _running(self, cluster: Cluster) -> AsyncIterator[None]:
@@ -332,7 +333,8 @@ class Run:
         return result
 
 
-def _require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) -> None:
+def require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) -> None:
+    """Raise ClusterError unless the workload or fault works with this client library."""
     able = [name for name in user.clients if name in cluster.clients]
     if client not in able:
         raise ClusterError(
@@ -341,7 +343,8 @@ def _require_client(client: str, cluster: Cluster, user: type[Workload | Fault])
         )
 
 
-def _check(path: Path, own: Judgement) -> tuple[list[Judgement], Explanation | None]:
+def check_file(path: Path, own: Judgement) -> tuple[list[Judgement], Explanation | None]:
+    """Check a run's saved history. ``own`` is what the run itself has found."""
     history = history_file.read(path)
     judgements = [own, *checkers.judge(history, checkers.names_for(history))]
     return judgements, explain(history, [judgement.to_json() for judgement in judgements])

@@ -52,6 +52,10 @@ class Settings:
     auth_user: str = ""
     credentials: tuple[tuple[str, str], ...] = field(default=(), repr=False)
     """The login for ``hosts``. Invariant: it is never saved or printed; only its sources are."""
+    app: str = ""
+    """A shell command whose copies take the place of the workload."""
+    copies: int = 3
+    app_timeout_s: float = 30.0
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -66,11 +70,13 @@ class Settings:
 
     def command(self) -> str:
         """How to run this again."""
-        words = ["jepsen-lite", "run", "--workload", self.workload]
+        subject = ["--app", self.app] if self.app else ["--workload", self.workload]
+        words = ["jepsen-lite", "run", *subject]
         defaults = Settings(self.workload)
         if self.faults:
             words += ["--faults", ",".join(self.faults)]
         for name in (
+            "copies",
             "cluster",
             "client",
             "nodes",
@@ -97,7 +103,7 @@ class Settings:
         if self.tls:
             words.append("--tls")
         words += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
-        for name in ("lasts", "rests", "session_timeout", "request_timeout"):
+        for name in ("lasts", "rests", "session_timeout", "request_timeout", "app_timeout"):
             value = getattr(self, f"{name}_s")
             if value != getattr(defaults, f"{name}_s"):
                 words += [f"--{name.replace('_', '-')}", f"{value:g}"]

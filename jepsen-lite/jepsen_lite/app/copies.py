@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
@@ -67,7 +68,14 @@ class Copy:
             addresses = []
             for node in cluster.nodes:
                 host, _, target = node.address.rpartition(":")
-                proxy = Proxy(self._network, _CLUSTER, (host, int(target)), self.name)
+                proxy = Proxy(
+                    self._network,
+                    _CLUSTER,
+                    (host, int(target)),
+                    self.name,
+                    framing=None,
+                    dice=random.Random(0),
+                )
                 port = next(free_ports)
                 await proxy.start(ports.HOST, port)
                 stack.push_async_callback(proxy.close)
@@ -95,7 +103,7 @@ class Copy:
         if self._kill_at_s is None:
             return tree.exit_status is not None
         # SIGTERM ends the shell at once, while the program may still be shutting down.
-        return not tree.pids() or time.monotonic() > self._kill_at_s
+        return not tree.has_processes or time.monotonic() > self._kill_at_s
 
     def _observe_work(self) -> None:
         """Record what the program cannot report: that a worker died, or works on in silence."""

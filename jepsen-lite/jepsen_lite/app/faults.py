@@ -42,9 +42,7 @@ KINDS: Final = {
 
 def select(faults: tuple[str, ...]) -> list[str]:
     """Those of ``faults`` that act on a copy, in order. Raises UnknownFaultError."""
-    known = [
-        name + target for name in KINDS for target in ("", *(f":{each}" for each in TARGETS))
-    ]
+    known = [name + target for name in KINDS for target in ("", *(f":{each}" for each in TARGETS))]
     for text in faults:
         if text.startswith("app") and text not in known:
             raise UnknownFaultError(

@@ -44,6 +44,7 @@ class ProcessTree:
                 start_new_session=True,
             )
         self._sessions = {self._shell.pid}
+        self._known: set[int] = set()
         # Its input ends when we do, even if we are killed and cannot clean up.
         self._watchdog = subprocess.Popen(
             ["/bin/sh", "-c", f"read line; kill -s KILL -- -{self._shell.pid}"],
@@ -58,6 +59,11 @@ class ProcessTree:
         """That of the command, or None while it runs."""
         return self._shell.poll()
 
+    @property
+    def has_processes(self) -> bool:
+        """Whether any process is left. This avoids reading all of /proc while it can."""
+        return any(map(is_alive, self._known)) or bool(self.pids())
+
     def pids(self) -> set[int]:
         """The live processes in the command's session and in those that they have started."""
         everyone = (int(path.name) for path in Path("/proc").iterdir() if path.name.isdigit())
@@ -71,6 +77,7 @@ class ProcessTree:
             found |= more
             self._sessions |= {table[pid].session for pid in more}
         self._sessions = {table[pid].session for pid in found}  # An unused id may be reassigned.
+        self._known = found
         return found
 
     def terminate(self) -> None:
@@ -81,6 +88,8 @@ class ProcessTree:
 
     def pause(self) -> None:
         """Stop every process, including those that are forked meanwhile."""
+        if self.exit_status is None:  # Short work could be over before /proc has been read.
+            os.killpg(self._shell.pid, signal.SIGSTOP)
         stopped: set[int] = set()
         while running := self.pids() - stopped:
             _send(running, signal.SIGSTOP)

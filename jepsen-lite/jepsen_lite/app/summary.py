@@ -26,9 +26,10 @@ def lines(result: Result) -> list[str]:
             f"{counted(result.figures['strikes'], 'fault')}; longest time without a leader"
             f" {judgement.figures['longest_without_leader_s']:.1f} s"
         )
+    has_no_leader = any(finding.rule == "no-leader" for finding in judgement.findings)
     for name in result.figures["outputs"]:
         text.append(f"output: {result.directory / name}")
-        if result.verdict is Verdict.UNKNOWN:
+        if result.verdict is Verdict.UNKNOWN or has_no_leader:
             with (result.directory / name).open(encoding="utf-8", errors="replace") as log:
                 text += [f"    {line.rstrip()}" for line in deque(log, OUTPUT_LINES)]
     return text

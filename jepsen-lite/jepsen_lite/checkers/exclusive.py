@@ -53,6 +53,7 @@ class Monitor:
         self.faults_at_work = 0
         self._has_clock_faults = False
         self._excused_until_ns: dict[object, int] = {}
+        self._faults: dict[object, str] = {}
         self._previous_ns: dict[tuple[object, object, object], int] = {}
         self._ended_ns: dict[tuple[object, object], int] = {}
         self._record_effects: dict[object, list[Op]] = {}
@@ -86,8 +87,11 @@ class Monitor:
         works = self.of_copy(op.process)
         if op.f in {"kill", "terminate", "pause", "disconnect"}:
             self.faults_at_work += bool(works)
+            self._faults[op.process] = op.f
             for work in works:
                 work.fault = op.f
+        elif op.f in {"resume", "reconnect", "exit"}:
+            self._faults.pop(op.process, None)
         if op.f == "pause":
             self._excused_until_ns[op.process] = FOREVER
         elif op.f == "resume":
@@ -99,7 +103,7 @@ class Monitor:
                 self._end(work, op)
 
     def _begin(self, op: Op) -> None:
-        work = Work(op)
+        work = Work(op, fault=self._faults.get(op.process, ""))
         for other in self.active.values():
             if other.begin.key == op.key:
                 other.successors.append(work)
@@ -126,10 +130,11 @@ class Monitor:
         successors, work.successors = work.successors, []
         for later in successors:
             if not self._is_excused(work, later, min(proof.complete_ns, later.end_ns)):
+                culprit = later if later.fault and not work.fault else work
                 sentence = (
                     f"{client(proof)} was still working on {shown(proof.key)} after"
                     f" {client(later.begin)} had begun, which the program could have prevented:"
-                    f" {client(proof)} {_ADVICE.get(work.fault, _ADVICE[''])}"
+                    f" {client(culprit.begin)} {_ADVICE.get(culprit.fault, _ADVICE[''])}"
                 )
                 self.judgement.add("overlap", sentence, proof.id, later.begin.id, work.begin.id)
             elif later.end_ns == FOREVER:
@@ -209,7 +214,8 @@ def _check_recovery(judgement: Judgement, ops: list[Op], works: list[Work]) -> N
         waited_s = (stop.complete_ns - healed.complete_ns) / NS_PER_S
         sentence = (
             f"no copy had worked in the {waited_s:.0f} s since the faults were healed, which the"
-            " program could have prevented: a copy that loses its session must try again or exit"
+            " program could have prevented: each copy must campaign again after a lost session"
+            " or a restart"
         )
         judgement.add("no-leader", sentence, stop.id, healed.id, works[-1].begin.id)
 

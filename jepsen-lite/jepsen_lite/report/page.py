@@ -7,8 +7,9 @@ from collections.abc import Iterable
 from html import escape
 from importlib.resources import files
 from typing import Any, Final
+from urllib.parse import quote
 
-from jepsen_lite.checkers import CHECKERS
+from jepsen_lite.checkers import CHECKERS, exclusive
 from jepsen_lite.explanation import Explanation, explain
 from jepsen_lite.history import History
 from jepsen_lite.report import charts
@@ -46,7 +47,7 @@ def page(history: History, result: dict[str, Any]) -> str:
         "Configuration": _setup(history, result),
     }
     state = "" if explanation else " open"
-    body = _verdict(history, stats, str(result["verdict"]), explanation) + "".join(
+    body = _verdict(history, stats, result, explanation) + "".join(
         f"<details{state}><summary><h2>{name}</h2></summary>{text}</details>"
         for name, text in sections.items()
     )
@@ -80,16 +81,27 @@ def _table(heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     )
 
 
-def _verdict(history: History, stats: Stats, verdict: str, explanation: Explanation | None) -> str:
+def _verdict(
+    history: History, stats: Stats, result: dict[str, Any], explanation: Explanation | None
+) -> str:
+    verdict = str(result["verdict"])
     word, meaning = MEANING[verdict]
+    gap = _duration(stats.longest_gap_s), "longest gap between successes"
+    if app := next((j for j in result["judgements"] if j["checker"] == "exclusive"), None):
+        meaning = escape(exclusive.conclusion(app))
+        idle_s = app["figures"].get("longest_without_leader_s", stats.length_s)
+        gap = _duration(idle_s), "longest time without a leader"
     lead = _violation(explanation) if explanation else f"<p>{meaning}</p>"
+    if outputs := result.get("figures", {}).get("outputs"):
+        links = ", ".join(f'<a href="{quote(name)}">{escape(name)}</a>' for name in outputs)
+        lead += f"<p>Output of each copy: {links}</p>"
     ok = sum(op.is_ok for op in history.ops)
     tiles = (
         (f"{len(history.ops):,}", "operations"),
         (f"{ok:,}", "succeeded"),
         (f"{stats.length_s:,.0f} s", "duration"),
         (f"{len(history.faults)}", "fault" if len(history.faults) == 1 else "faults"),
-        (_duration(stats.longest_gap_s), "longest gap between successes"),
+        gap,
     )
     boxes = "".join(f"<div><b>{escape(big)}</b><span>{small}</span></div>" for big, small in tiles)
     return (
