@@ -212,3 +212,20 @@ async def test_a_session_has_ended_only_if_the_service_says_so(
         else:
             with pytest.raises(InDoubtError):
                 await store.end_session()
+
+
+async def test_only_an_operation_that_a_server_answered_names_one(tmp_path: Path) -> None:
+    """A read from a cache must not be blamed on the server of an earlier request."""
+    store = NoStore()
+
+    async def remote() -> Answer:
+        store.note_reply("127.0.0.1:1")
+        return Answer()
+
+    async def cached() -> Answer:
+        return Answer()
+
+    with history_file.Writer(tmp_path / "h", History()) as writer:
+        for action in (remote, cached):
+            await Recorder(writer).perform(1, store, "read", None, None, action)
+    assert [op.node for op in history_file.read(tmp_path / "h").ops] == ["127.0.0.1:1", None]

@@ -263,3 +263,14 @@ def test_page_collapses_the_rest(tmp_path):
         page.click("a[data-op='2']")
         playwright.expect(page.locator("#tip")).to_contain_text('#2 read on key "x" → 1')
         assert page.evaluate("document.querySelector('canvas').width") > 300
+
+
+def test_the_server_of_the_offending_operation_is_named(tmp_path, capsys):
+    """The timeline also names the servers of the other operations."""
+    history = _history()
+    history.ops[1].node, history.ops[2].node = "n2", "n3"
+    _run(tmp_path, history, "check")
+
+    out = capsys.readouterr().out
+    assert f"{SENTENCE} The offending operation was answered by server n3.\n" in out
+    assert 'write 2 on key "x" (server n2)\n' in out

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Callable
 from pathlib import Path
@@ -337,3 +338,33 @@ async def test_a_ring_gives_each_server_a_different_majority(count: int) -> None
     reached = {frozenset(b for b in names if not {(a, b), (b, a)} & cut) for a in names}
     assert len(reached) == count
     assert all(count / 2 < len(group) < count for group in reached)
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "is_idle"),
+    [
+        pytest.param([500, 0, 0, 1, 0, 0, 0, 0], 0, True, id="never-recovers"),
+        pytest.param([500, 30, 30, 30, 30, 30], 0, False, id="no-quorum-during-faults"),
+        pytest.param([0, 0, 0, 0], 30, False, id="no-rests"),
+        pytest.param([500, 0, 0], 0, False, id="short-run-with-a-slow-recovery"),
+        pytest.param([500, 0, 90, 0, 90, 0, 90, 90], 0, False, id="mostly-recovers"),
+    ],
+)
+async def test_faults_must_meet_operations(tmp_path, before, during, is_idle):
+    """``before`` has the number of successful operations in the rest before each injection."""
+    fault = Scripted()
+
+    def succeeded() -> int:
+        if fault.starts == len(before):
+            running.cancel()
+        return sum(before[: fault.starts]) + during * fault.stops
+
+    with history_file.Writer(tmp_path / "h", History()) as writer:
+        schedule = Schedule(
+            [("x", fault)], Rhythm(0, 0), writer, random.Random(0), pytest.fail, succeeded
+        )
+        running = asyncio.create_task(schedule.run_for(3_600))
+        await asyncio.wait([running])
+    assert running.cancelled()
+    assert schedule.struck == len(before)
+    assert schedule.was_mostly_idle is is_idle

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ import pytest
 
 from coord_client import connect
 from jepsen_lite import history_file
-from jepsen_lite.clusters import starting
+from jepsen_lite.clusters import starting, watching
 from jepsen_lite.clusters.cluster import ClusterError
 from jepsen_lite.faults import large
 from jepsen_lite.history import Outcome
@@ -57,7 +58,7 @@ def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path
     assert history.workload == workload
     assert history.meta["command"] == result.settings.command()
     assert len(history.ops) >= WORKLOADS[workload].ok_min
-    assert history.calls
+    assert {call.node for call in history.calls if call.outcome is Outcome.OK} == {"n1"}
     assert history.log
 
 
@@ -109,6 +110,7 @@ def test_a_planted_bug_is_found(tmp_path: Path) -> None:
     found = {judgement.checker for judgement in result.judgements if judgement.findings}
     assert "versions" in found
     assert "with no fault injected, client " in result.to_json()["explanation"]
+    assert result.to_json()["explanation"].endswith("answered by server n1.")
 
 
 @pytest.mark.parametrize("name", BUGS)
@@ -130,6 +132,7 @@ def test_zookeepers_wire_on_coord(tmp_path: Path) -> None:
     history = history_file.read(result.directory / HISTORY)
     assert not history.calls
     assert not history.log
+    assert {op.node for op in history.ops if op.is_ok} == {"n1"}
     assert sum(op.outcome is Outcome.OK for op in history.ops) >= 50
 
 
@@ -168,3 +171,37 @@ def test_a_server_that_does_not_start_is_said_at_once(tmp_path: Path) -> None:
     """With where its log is, and no process left behind."""
     with pytest.raises(ClusterError, match=r"n1: exited with status 78 \(see .*server.log\)"):
         go(tmp_path, "register", server={"raft.heartbeat_ms": "nonsense"})
+
+
+@pytest.mark.parametrize(
+    "client", ["native", pytest.param("kazoo", marks=pytest.mark.needs("kazoo"))]
+)
+async def test_a_run_logs_in_and_saves_no_secret(client, tmp_path):
+    """Without credentials, the error says how to give them."""
+    server = {"auth.required": "true", "zookeeper.super_digest": watching.SUPER_DIGEST}
+    cluster = starting.make(Settings("set", nodes=1, server=server), tmp_path / "cluster")
+    login, out = tmp_path / "login", tmp_path / "runs"
+    login.write_text(":".join(watching.OPERATOR))
+
+    async def run(*more: str) -> tuple[int | None, str]:
+        words = f"-m jepsen_lite run --workload set --time 2 --ok 50 --hosts {cluster.hosts}"
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, *words.split(), f"--client={client}", f"--out={out}", *more,
+            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
+        )  # fmt: skip
+        printed, _ = await process.communicate()
+        return process.returncode, printed.decode()
+
+    try:
+        await cluster.start()
+        status, printed = await run()
+        assert status == 4
+        assert "--auth-file" in printed
+        status, printed = await run(f"--auth-file={login}")
+    finally:
+        await cluster.stop()
+    assert status == 0, printed
+    assert f"--auth-file {login}" in printed
+    saved = {file.name: file.read_text() for file in out.glob("*/*")}
+    assert saved.keys() >= {HISTORY, RESULT, "report.html"}
+    assert not any(watching.OPERATOR[1] in text for text in (printed, *saved.values()))

@@ -117,7 +117,7 @@ class NativeStore(Store):
 
     def _replied(self) -> str:
         # The dialer cannot tell: it also opens the connections with which the client surveys hosts.
-        return self.note_reply(str(self.client._connector.host))  # noqa: SLF001
+        return self.note_reply(str(self.client._connector.host))
 
     async def open(self) -> None:
         await ask(self.client.start(OPEN_WITHIN_S))

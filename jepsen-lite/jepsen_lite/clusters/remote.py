@@ -18,7 +18,7 @@ from jepsen_lite.clusters.network_state import NetworkState
 from jepsen_lite.clusters.process import ServerProcess
 
 CLEAN_WITHIN_S: Final = 30.0
-STATUS_WITHIN_S: Final = 5.0
+STATUS_WITHIN_S: Final = 3.0
 """Includes the login, for which a server computes a deliberately slow hash."""
 
 
@@ -66,10 +66,10 @@ class RemoteCluster(Cluster):
             except CoordError as error:
                 raise ClusterError(str(error)) from error
 
-    async def _statuses(self) -> list[dict[str, Any] | str]:
+    async def _statuses(self) -> list[dict[str, Any] | Exception]:
         """Each server's status, or why it gave none."""
 
-        async def ask(address: str) -> dict[str, Any] | str:
+        async def ask(address: str) -> dict[str, Any] | Exception:
             try:
                 async with connect(
                     address,
@@ -79,10 +79,8 @@ class RemoteCluster(Cluster):
                     auth=self._auth,
                 ) as client:
                     return await client.admin.status()
-            except (AuthFailedError, NoAuthError) as error:
-                return f"{error}; give credentials with --auth-user, --auth-file or COORD_AUTH"
             except (CoordError, OSError) as error:
-                return str(error)
+                return error
 
         return list(await asyncio.gather(*(ask(node.direct) for node in self.nodes)))
 
@@ -119,11 +117,16 @@ class RemoteCluster(Cluster):
     async def wait_healthy(self, within_s: float) -> None:
         del within_s
         said = zip(self.nodes, await self._statuses(), strict=True)
-        silent = {node.address: why for node, why in said if isinstance(why, str)}
+        silent = {node.address: why for node, why in said if isinstance(why, Exception)}
+        for address, why in silent.items():
+            if isinstance(why, AuthFailedError | NoAuthError):
+                raise ClusterError(
+                    f"not accessible: {address}: {why};"
+                    " give credentials with --auth-user, --auth-file or COORD_AUTH"
+                )
         if silent:
-            raise ClusterError(
-                f"cannot get the status of {', '.join(silent)}: {min(silent.values())}"
-            )
+            reason = min(map(str, silent.values()))
+            raise ClusterError(f"not responding: {', '.join(silent)}: {reason}")
 
     async def versions(self) -> dict[str, Any]:
         said = await self._statuses()

@@ -85,7 +85,11 @@ class Schedule:
         loop = asyncio.get_running_loop()
         while (left_s := until_s - loop.time()) > self._rhythm.lasts_s / 2:
             await self._once(text, fault, min(left_s, self._about(self._rhythm.lasts_s)))
-            wanted = self._succeeded() + self._rhythm.rests_ok
+            succeeded = self._succeeded()
+            if succeeded - self._ok_when_healed.get(fault, 0) < BUSY_OK_MIN:
+                self.idle += 1
+            self._ok_when_healed[fault] = succeeded
+            wanted = succeeded + self._rhythm.rests_ok
             await asyncio.sleep(min(self._about(self._rhythm.rests_s), until_s - loop.time()))
             await self._recovered(wanted)
 
@@ -115,10 +119,6 @@ class Schedule:
             record.end_ns = now_ns()
             self._writer.fault(record)
             self.struck += 1
-            succeeded = self._succeeded()
-            if succeeded - self._ok_when_healed.get(fault, 0) < BUSY_OK_MIN:
-                self.idle += 1
-            self._ok_when_healed[fault] = succeeded
 
     async def _proof(self, fault: Fault) -> str:
         """How it was seen to work. Raises NoEffectError."""
