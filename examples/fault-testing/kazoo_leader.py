@@ -3,6 +3,8 @@
 Test it with: jepsen-lite run --app 'python kazoo_leader.py'
 """
 
+from __future__ import annotations
+
 import os
 import threading
 

@@ -69,7 +69,7 @@ def test_the_tutorials_service_is_valid(run, tmp_path):
 
 def test_a_kazoo_leader_that_waits_for_lost_is_invalid(run):
     """It reports nothing while it is cut off, and is found all the same."""
-    output = run("python kazoo_mistake.py", "app-partition", session_s=4)
+    output = run("python kazoo_mistake.py", "app-partition", session_s=3)
     assert re.match("INVALID: .*during app-partition.*prevented.*SUSPENDED", output), output
 
 
@@ -82,7 +82,7 @@ def test_a_kazoo_leader_that_waits_for_lost_is_invalid(run):
 )
 def test_the_correct_examples_are_valid(run, command, faults):
     """Each stops before its successor begins."""
-    output = run(command, faults)
+    output = run(command, faults, session_s=8)
     assert output.startswith("VALID: Only one copy worked at a time"), output
 
 
