@@ -176,9 +176,10 @@ def test_a_server_that_does_not_start_is_said_at_once(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "client", ["native", pytest.param("kazoo", marks=pytest.mark.needs("kazoo"))]
 )
-async def test_a_run_logs_in_and_saves_no_secret(client, tmp_path):
+async def test_a_run_logs_in_and_saves_no_secret(client, tmp_path, monkeypatch):
     """Without credentials, the error says how to give them."""
-    server = {"auth.required": "true", "zookeeper.super_digest": watching.SUPER_DIGEST}
+    monkeypatch.setenv("COORD_ZOOKEEPER_SUPER_DIGEST", watching.SUPER_DIGEST)
+    server = {"auth.required": "true"}
     cluster = starting.make(Settings("set", nodes=1, server=server), tmp_path / "cluster")
     login, out = tmp_path / "login", tmp_path / "runs"
     login.write_text(":".join(watching.OPERATOR))
