@@ -52,7 +52,7 @@ Exit status: 0 valid, 1 invalid, 2 usage error, 3 unknown (no violation was foun
 test was inconclusive), 4 the cluster could not be started."""
 EXAMPLES: Final = f"""\
 examples:
-  jepsen-lite run --app ./service.py --faults app-partition,app-term
+  jepsen-lite run --app ./service.py --copies 3
   jepsen-lite run --workload register --faults kill:leader,partition --time 30
   jepsen-lite run --workload lock --faults pause:leader,clock-drift --nodes 5 --seed 7
   jepsen-lite run --workload register --hosts db1:2181,db2:2181,db3:2181
