@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import math
 import os
+import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from coord.model.user_input import parse_duration_s
 from coord_client.hosts import parse_connect_string
 from jepsen_lite.clusters import ports
 from jepsen_lite.clusters.starting import CLUSTERS, OURS
+from jepsen_lite.login import read_credentials
 from jepsen_lite.scenarios import SCENARIOS
 from jepsen_lite.settings import Settings
 from jepsen_lite.terminal import warn
@@ -22,6 +24,7 @@ from jepsen_lite.workloads import WORKLOADS
 NODES_MAX: Final = 9
 OBSERVERS_MAX: Final = 4
 """The links between all servers must fit into one block of ports."""
+COPIES_MAX: Final = 20
 RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")
 _TLS_PATHS: Final = {
@@ -113,11 +116,21 @@ def add_run(parser: argparse.ArgumentParser) -> None:
     add("--workload", choices=WORKLOADS, metavar="NAME",
         help="workload to run instead of a scenario")  # fmt: skip
     add("--faults", default="", metavar="NAME[:TARGET],…",
-        help="faults to inject, such as kill:leader,partition (default: none)")  # fmt: skip
+        help="faults to inject, such as kill:leader,partition "
+        "(default: none; with --app, every app-* fault and kill:leader)")  # fmt: skip
     add("--nodes", type=int, choices=range(1, NODES_MAX + 1), default=USUAL.nodes, metavar="N",
         help="number of voting servers (default: %(default)s)")  # fmt: skip
     add("--seed", type=int, default=USUAL.seed,
         help="random seed for operations and faults (default: %(default)s)")  # fmt: skip
+    add = parser.add_argument_group("your own program").add_argument
+    add("--app", default="", metavar="COMMAND",
+        help="test copies of this shell command instead of a workload; it must connect to"
+        " $COORD_HOSTS and report its work, as with coord_client.ExclusiveWork")  # fmt: skip
+    add("--copies", type=lambda text: count(text, 2, COPIES_MAX), default=USUAL.copies,
+        metavar="N", help="number of copies (default: %(default)s)")  # fmt: skip
+    add("--app-timeout", dest="app_timeout_s", type=_duration, default=USUAL.app_timeout_s,
+        metavar="S", help="seconds that a copy may take to start or take over; use three times"
+        " the program's session timeout (default: %(default)g)")  # fmt: skip
     _add_common(parser)
 
 
@@ -173,6 +186,11 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
         add(f"--tls-{name}", default="", metavar="DIR" if name == "dir" else "FILE",
             help=f"{text} (remote) [COORD_TLS_{name.upper()}]")  # fmt: skip
     add("--tls", action="store_true", help="use TLS with the system's CAs (remote) [COORD_TLS]")
+    add("--auth-file", default="", metavar="FILE",
+        help="credentials, one per line, such as digest:USER:PASSWORD or a token; COORD_AUTH can"
+        " hold the same lines (remote) [COORD_AUTH_FILE]")  # fmt: skip
+    add("--auth-user", default="", metavar="USER",
+        help="log in as USER; prompts for the password (remote)")  # fmt: skip
     add("--compose-file", default=USUAL.compose_file, metavar="FILE",
         help="implies --cluster compose (default: %(default)s)")  # fmt: skip
     add("--observers", type=lambda text: count(text, 0, OBSERVERS_MAX), default=USUAL.observers,
@@ -205,6 +223,19 @@ def _add_traffic(group: argparse._ArgumentGroup) -> None:
         help="request timeout in seconds (default: %(default)g)")  # fmt: skip
 
 
+def check_app(options: argparse.Namespace) -> None:
+    """Raise UsageError if the other options do not go with ``--app``."""
+    if not options.app.strip():
+        raise UsageError("--app needs a command, such as 'python service.py'")
+    if options.scenario:
+        raise UsageError("--app cannot be used with a scenario")
+    refuse(options, "with --app", "--workload", "--hosts", "--compose-file")
+    if options.cluster not in {"local", "zookeeper"}:
+        raise UsageError("--app needs --cluster local or zookeeper")
+    if sys.platform != "linux":
+        raise UsageError("--app needs Linux")
+
+
 def resolve_cluster(options: argparse.Namespace) -> None:
     """Set the cluster type and size that the other options imply. Raises UsageError."""
     for flag, cluster in (("--hosts", "remote"), ("--compose-file", "compose")):
@@ -226,6 +257,25 @@ def resolve_cluster(options: argparse.Namespace) -> None:
     if options.cluster == "etcd":
         warn_unused(options, "with --cluster etcd", "--session-timeout")
     _resolve_tls(options)
+    _resolve_login(options)
+
+
+def _resolve_login(options: argparse.Namespace) -> None:
+    """The variables hold secrets of a running cluster, so nothing that we start inherits them."""
+    if options.cluster != "remote":
+        refuse(options, "without --hosts", "--auth-file", "--auth-user")
+        for name in ("COORD_AUTH", "COORD_AUTH_FILE"):
+            os.environ.pop(name, None)
+        return
+    if ":" in options.auth_user:  # The name is saved with the results, so it must hold no secret.
+        raise UsageError("--auth-user takes only a name, and prompts for the password")
+    options.auth_file = options.auth_file or os.environ.get("COORD_AUTH_FILE", "")
+    try:
+        options.credentials = read_credentials(options.auth_file, options.auth_user)
+    except CoordError as error:
+        raise UsageError(str(error)) from None
+    if options.client == "kazoo" and "kerberos" in dict(options.credentials):
+        raise UsageError("a Kerberos login cannot be used with --client kazoo")
 
 
 def _resolve_tls(options: argparse.Namespace) -> None:

@@ -18,6 +18,8 @@ async def open_store(
 ) -> Store:
     """A client for worker ``number``, connected. Raises StoreError."""
     store = make(settings, cluster, writer, number, takeover_s)
+    if not settings.hosts:  # Users know their own servers by address.
+        store.server_names = {node.address: node.name for node in cluster.nodes}
     try:
         await store.open()
     except BaseException:
@@ -40,6 +42,7 @@ def make(
             request_timeout_s=settings.request_timeout_s,
             tls=cluster.tls,
             takeover_s=takeover_s,
+            auth=settings.credentials,
         )
     if kind == "kazoo":
         from jepsen_lite.clients.wire import KazooStore  # noqa: PLC0415 - optional
@@ -51,6 +54,7 @@ def make(
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,
             tls=cluster.tls.files if cluster.tls else None,
+            auth=settings.credentials,
         )
     from jepsen_lite.clients.etcd import EtcdStore  # noqa: PLC0415 - optional
 

@@ -48,6 +48,14 @@ class Settings:
     out: Path = Path("jepsen-runs")
     observers: int = 0
     """Servers that do not vote, in addition to ``nodes``."""
+    auth_file: str = ""
+    auth_user: str = ""
+    credentials: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    """The login for ``hosts``. Invariant: it is never saved or printed; only its sources are."""
+    app: str = ""
+    """A shell command whose copies take the place of the workload."""
+    copies: int = 3
+    app_timeout_s: float = 30.0
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
@@ -57,15 +65,18 @@ class Settings:
 
     def to_json(self) -> dict[str, Any]:
         """For the history and the report."""
-        return {**asdict(self), "faults": list(self.faults), "out": str(self.out)}
+        public = {name: value for name, value in asdict(self).items() if name != "credentials"}
+        return {**public, "faults": list(self.faults), "out": str(self.out)}
 
     def command(self) -> str:
         """How to run this again."""
-        words = ["jepsen-lite", "run", "--workload", self.workload]
+        subject = ["--app", self.app] if self.app else ["--workload", self.workload]
+        words = ["jepsen-lite", "run", *subject]
         defaults = Settings(self.workload)
         if self.faults:
             words += ["--faults", ",".join(self.faults)]
         for name in (
+            "copies",
             "cluster",
             "client",
             "nodes",
@@ -79,6 +90,8 @@ class Settings:
             "tls_ca",
             "tls_cert",
             "tls_key",
+            "auth_file",
+            "auth_user",
             "compose_file",
         ):
             value = getattr(self, name)
@@ -90,7 +103,7 @@ class Settings:
         if self.tls:
             words.append("--tls")
         words += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
-        for name in ("lasts", "rests", "session_timeout", "request_timeout"):
+        for name in ("lasts", "rests", "session_timeout", "request_timeout", "app_timeout"):
             value = getattr(self, f"{name}_s")
             if value != getattr(defaults, f"{name}_s"):
                 words += [f"--{name.replace('_', '-')}", f"{value:g}"]

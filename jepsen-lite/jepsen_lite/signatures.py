@@ -96,6 +96,12 @@ _AVAILABLE: Final = {"available": (_INT, _INT)}
 _DELIVERY: Final = _object(item=_TEXT, token=_INT)
 _TREE: Final = _object(version=_INT, tree=_map(_TEXT))
 SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
+    "app": {
+        **dict.fromkeys(("begin", "end", "attempt", "effect"), (_optional(_INT), _UNUSED)),
+        **dict.fromkeys(("start", "exit", "working", "kill", "terminate", "pause"), _BARE),
+        **dict.fromkeys(("resume", "disconnect", "reconnect", "clock", "healed", "stop"), _BARE),
+        "problem": (_TEXT, _UNUSED),
+    },
     "append": {"txn": (_optional(_STEPS), _STEPS)},
     "bank": {"read": (_UNUSED, _map(_NUMBER)), "transfer": _BARE},
     "cas-register": {**_REGISTER, "cas": (_tuple(_ANY, _ANY), _optional(_BOOL))},
@@ -150,14 +156,11 @@ SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
 """Model → operation → (type of ``value``, type of ``result``)."""
 
 _LOCK_META: Final = {"guard": _one_of("current", "seen"), "exclusive": _BOOL}
-_NO_INITIAL: Final = {"initial": _Type("null (record an initial write)", lambda _: False)}
 _META: Final = {
     "bank": {"total": _NUMBER, "overdraft": _BOOL},
-    "cas-register": _NO_INITIAL,
     "election": _LOCK_META,
-    "kv": _NO_INITIAL,
+    "kv": {"initial": _TEXT},
     "lock": _LOCK_META,
-    "register": _NO_INITIAL,
     "semaphore": {"permits": _Type("positive integer", lambda v: type(v) is int and v > 0)},
     "session": {"late_ms": _NUMBER},
 }
