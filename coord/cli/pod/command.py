@@ -98,6 +98,9 @@ async def _run(server: Server, reconciler: Reconciler, hook_socket: str) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, server.end)
     with closing(await asyncio.start_unix_server(answer, hook_socket)):
+        await reconciler.check_volume()
+        if server.is_ending:
+            return 0
         reconciling = asyncio.create_task(reconciler.run())
         try:
             return await server.run()

@@ -55,7 +55,7 @@ class Kubernetes:
         return int(found["data"]["replicas"])
 
     async def recorded(self) -> str:
-        """The id of the cluster that last had a leader here, or "" if none has formed."""
+        """The id of the cluster that server 1 last belonged to, or "" if none has formed."""
         found = await self._call("api", f"/configmaps/{self.name}-state")
         return str(found.get("data", {}).get("cluster", ""))
 

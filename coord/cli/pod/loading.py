@@ -55,15 +55,19 @@ async def _run(command: list[str], scratch: Path) -> None:
         env={**os.environ, "TMPDIR": str(scratch)},  # A pod's /tmp is too small for a backup.
     )
     assert process.stdout is not None
-    line = ""
+    line = error = ""
     try:
         async for raw in process.stdout:
             line = raw.decode(errors="replace").strip()
+            if line.startswith("coord: "):  # Hints may follow the error.
+                error = line.removeprefix("coord: ")
             # An arrow marks a step for the operator, which the pods take themselves.
             if not line.startswith("→"):
                 log.log(logging.WARNING if line.startswith("warning") else logging.INFO, line)
         if await process.wait():
-            raise StorageError(f"coord {command[0]} exited with {process.returncode}: {line}")
+            raise StorageError(
+                f"coord {command[0]} exited with {process.returncode}: {error or line}"
+            )
     finally:
         if process.returncode is None:
             process.kill()

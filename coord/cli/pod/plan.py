@@ -85,7 +85,8 @@ def next_step(
             ' lost, see "Restore over existing data" in docs/operations/kubernetes.md'
         )
     if not own.leader:
-        return _stranded(own, replicas, pods)
+        # A ready peer proves a quorum. This server's membership may be that of an earlier size.
+        return None if any(it.ready for it in probes.values()) else _stranded(own, replicas, pods)
     if own.leader != own.id:
         return None
     if own.is_joint:

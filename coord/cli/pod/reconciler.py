@@ -1,7 +1,10 @@
 """Observes a pod's server and its StatefulSet, and does what ``plan`` and ``founding`` decide.
 
-The server always starts at once, with ``--join``. It therefore needs the Kubernetes API neither to
-serve its data nor to join a cluster, but only for the permission to create one.
+The server starts with ``--join``. It needs the Kubernetes API neither to serve its data nor to join
+a cluster, but only for the permission to create one.
+
+Only the pod of server 1 records the cluster. Every size includes it, so its volume is the only one
+that cannot be left over from a larger cluster that has since been replaced.
 """
 
 from __future__ import annotations
@@ -47,8 +50,38 @@ class Reconciler:
         self._led_s = self._recorded_s = -math.inf
         self._said_s: dict[tuple[str, str], float] = {}
         self._due_s: dict[Step, float] = {}
+        self._is_replaced = False
+        """Whether the server is kept from starting on a replaced cluster's volume."""
         self._replicas: int | None = None
         """The size that the last verdict was based on."""
+
+    async def check_volume(self) -> None:
+        """Wait until the server may start without reviving a replaced cluster, or the pod ends."""
+        api, server = self._api, self._server
+        cluster = await asyncio.to_thread(volume.cluster_of, server.config.node.dir)
+        while cluster and not server.is_ending:
+            try:
+                recorded = await api.recorded()
+                if recorded in ("", cluster):
+                    break
+                cause = f"this volume is of cluster {cluster}, but {recorded} has replaced it"
+                self._is_replaced = self._id != 1
+                probes = await server.probes(range(1, await api.replicas() + 1))
+                if any(it.ready for it in probes.values()) and recorded == await api.recorded():
+                    await self._set_aside(cluster, cause, is_running=False)
+                    break
+                if not self._is_replaced:
+                    # An operator has restored this volume. Its peers wait for the record.
+                    await api.record(cluster)
+                    log.info("recorded the cluster", extra={"cluster": cluster})
+                    break
+                self._say("not starting the server", f"{cause}: waiting for a ready pod")
+            except ApiError as error:
+                self._say("cannot check whether this volume's cluster was replaced", error)
+                if not self._is_replaced:
+                    break
+            await asyncio.sleep(_IDLE_S)
+        self._is_replaced = False
 
     async def run(self) -> None:
         """Reconcile until cancelled. No failure here may stop a server that holds data."""
@@ -81,9 +114,15 @@ class Reconciler:
         if own.leader:
             self._led_s = time.monotonic()
         exclusions = plan.exclusions(own)
+        if own.leader and exclusions:
+            # Two clusters run, because pods started without the record. The recorded one stays.
+            recorded = await self._api.recorded()
+            exclusions = {
+                it: why for it, why in exclusions.items() if cluster_in_refusal(why) == recorded
+            }
         if any(it.ready for it in (await self._server.probes(exclusions)).values()):
             return await self._rejoin(own, exclusions)
-        if own.leader == own.id:
+        if self._id == 1 and own.leader:
             await self._record(own.cluster)
         return await self._resize(own) if own.leader in (0, own.id) else _IDLE_S
 
@@ -131,6 +170,8 @@ class Reconciler:
             own = await self._server.status()
             pods &= {it.id for it in own.members}
             step = plan.next_step(own, replicas, pods, probes)
+        else:
+            step = plan.next_step(own, replicas, pods, await self._server.probes(pods))
         if isinstance(step, Step) and await self._is_left_to_operator(step, replicas):
             step = Blocked(f"waiting a minute for `coord member {step.action} {step.server}`")
         if isinstance(step, Blocked):
@@ -169,33 +210,25 @@ class Reconciler:
     async def _rejoin(self, own: NodeView, exclusions: dict[int, str]) -> float:
         """Start afresh if a server that is in a quorum keeps refusing this data directory."""
         other = max(map(cluster_in_refusal, exclusions.values()))
-        if own.leader and (replaced := (await self._api.declared()).replaces) != own.cluster:
-            # Both have a quorum, so only the operator can tell which data to keep.
-            cause = (
-                f"this pod is in cluster {own.cluster}, and another in {other}. To give up this"
-                f" pod's cluster, set the chart's value bootstrap.replaces={own.cluster}"
-            )
-            if replaced != other:
-                self._say("the pods run two clusters", cause, logging.ERROR)
-            return _IDLE_S
         if not other and time.monotonic() - self._led_s < _MANUAL_REMOVAL_S:
             cause = "it joins again after a restart or ten minutes, unless replicas is lowered"
             self._say("this server was removed", cause, logging.INFO)
             return _IDLE_S
         probes = await self._steady(set(exclusions))
         if causes := [exclusions[server] for server, it in probes.items() if it.ready]:
-            directory = self._server.config.node.dir
             async with self._server.stopped():
-                aside = await asyncio.to_thread(
-                    volume.set_aside, directory, own.cluster, is_running=not other
-                )
-            log.warning("set a former member's data aside", extra={"to": aside, "cause": causes[0]})
+                await self._set_aside(own.cluster, causes[0], is_running=not other)
         return _BUSY_S
+
+    async def _set_aside(self, cluster: str, cause: str, *, is_running: bool) -> None:
+        directory = self._server.config.node.dir
+        aside = await asyncio.to_thread(volume.set_aside, directory, cluster, is_running=is_running)
+        log.warning("set a former member's data aside", extra={"to": aside, "cause": cause})
 
     async def verdict(self) -> Verdict:
         """Whether this pod, which has been deleted, may stop."""
         own = await self._server.status()
-        if own.role == "waiting":
+        if own.role == "waiting" or self._is_replaced:
             return Verdict.STOP
         try:
             is_ending = await self._api.is_namespace_deleted()

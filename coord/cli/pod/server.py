@@ -33,7 +33,7 @@ class Server:
         self._socket = SOCKET_PREFIX + config.local.socket
         self._process: asyncio.subprocess.Process | None = None
         self._exchange = asyncio.Lock()
-        self._is_ending = False
+        self.is_ending = False
 
     async def run(self) -> int:
         """Run until the server exits, other than for ``stopped``. Returns its exit code."""
@@ -48,7 +48,7 @@ class Server:
 
     def end(self) -> None:
         """Ask the server to stop for good."""
-        self._is_ending = True
+        self.is_ending = True
         self._terminate()
 
     @asynccontextmanager
@@ -67,7 +67,7 @@ class Server:
     async def _start(self) -> None:
         mode = ["--initial", self.initial(self.founders)] if self.founders else ["--join"]
         self._process = await asyncio.create_subprocess_exec(*COORD, "serve", *self._options, *mode)
-        if self._is_ending:
+        if self.is_ending:
             self._terminate()
 
     def _terminate(self) -> None:

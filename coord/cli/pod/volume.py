@@ -6,6 +6,8 @@ Each change is a rename, so a crash leaves a complete directory or none.
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -25,6 +27,28 @@ def staging_of(directory: Path) -> Path:
 
 def clear_staging(directory: Path) -> None:
     shutil.rmtree(staging_of(directory), ignore_errors=True)
+
+
+def cluster_of(directory: Path) -> str:
+    """The id of the directory's cluster, or "" if it has none or cannot be read.
+
+    A damaged log can crash or hang its reader. Another process reads it, so that the server still
+    gets to diagnose the damage.
+    """
+    if not (directory / LOG).exists():
+        return ""
+    code = f"import sys, {__name__} as volume; print(volume.read_cluster(sys.argv[1]))"
+    command = [sys.executable, "-c", code, str(directory)]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    except subprocess.SubprocessError:
+        return ""
+    return done.stdout.strip()
+
+
+def read_cluster(directory: str) -> str:
+    with closing(open_log_reader(Path(directory) / LOG, live=False)) as env:
+        return (RaftLog(env).cluster_id or b"").hex()
 
 
 def install(filled: Path, directory: Path) -> None:

@@ -108,6 +108,8 @@ def test_voters_whose_pods_are_gone_are_removed_or_asked_for():
     model = Model(dict.fromkeys(ALL, "voter"), 1)
     model.down = {2, 3, 4, 5}
     assert "back to 5" in next_step(replace(model.view(1), leader=0), 1, ALL, {}).reason
+    assert next_step(replace(model.view(2), leader=0), 3, ALL, {}) is not None
+    assert next_step(replace(model.view(2), leader=0), 3, ALL, {1: Probe(ready=True)}) is None
     model.down = {4, 5}
     assert [model.advance(3) for _ in range(3)] == [("remove", 5), ("remove", 4), None]
 

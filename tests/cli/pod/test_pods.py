@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import socket
 import ssl
@@ -17,6 +16,7 @@ import pytest
 from coord.cli.pod import offer, volume
 from coord.cli.pod.connections import probe
 from coord.cli.pod.kubernetes import ApiError, Kubernetes
+from coord.cli.pod.plan import Probe
 from coord.model.errors import ForeignDataError, StorageError
 from coord_client.tls import tls_context
 from tests.integration.processes import free_port
@@ -211,8 +211,14 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_a_replaced_cluster_that_comes_back_gives_way(pods):
-    """Growing onto its volumes gives it a quorum again."""
+@pytest.mark.parametrize("is_api_down", [False, True])
+def test_a_replaced_cluster_comes_back_only_with_its_first_volume(pods, is_api_down):
+    """Growing onto its other volumes would give it a quorum again."""
+
+    def exchange(server, keep_as, use):
+        (pods.root / f"{server}/node").rename(pods.root / f"{server}/{keep_as}")
+        (pods.root / f"{server}/{use}").rename(pods.root / f"{server}/node")
+
     pods.declare(3)
     for server in (1, 2, 3):
         pods.start(server)
@@ -221,22 +227,60 @@ def test_a_replaced_cluster_that_comes_back_gives_way(pods):
     old = pods.recorded()
     for server in (1, 2, 3):
         pods.stop(server)
-    shutil.rmtree(pods.root / "1")
+    (pods.root / "1/node").rename(pods.root / "1/old")
     pods.declare(1, replaces=old)
     pods.start(1)
     wait(lambda: pods.recorded() != old)
     pods.run(1, "create", "/new", "value")
+    pods.stop(1)
 
     pods.declare(3)
+    for server in (2, 3):
+        pods.start(server)
+        pods.wait_logged(server, "not starting the server")
+        assert probe(pods.addresses[server][2]) == Probe()
+    assert (pods.verdict(3), pods.stop(3)) == ("stop", 0)
+
+    exchange(1, keep_as="new", use="old")
+    pods.start(1)
+    pods.wait_ready(1, 2)
+    assert pods.recorded() == old
+    pods.stop(1)
+    pods.stop(2)
+
+    exchange(1, keep_as="old", use="new")
+    pods.start(1)
+    pods.wait_ready(1)
+    if is_api_down:
+        pods.api.status = 503
     pods.start(2)
     pods.start(3)
-    # If the election is slow, a server gives way before it has a leader.
-    wait(lambda: any(re.search("two clusters|data aside", pods.log(it)) for it in (2, 3)))
-    pods.declare(3, replaces=old)
+    if is_api_down:
+        for server in (2, 3):
+            pods.wait_logged(server, "peer address")
+        pods.api.status = 200
     wait(lambda: probe(pods.addresses[1][2]).members == {1, 2, 3})
     pods.wait_ready(2, 3)
     assert pods.run(3, "get", "/new") == "value"
     assert len(list(pods.root.glob(f"*/node.removed-{old[:8]}/log"))) == 2
+    assert (pods.log(2).index("peer address") < pods.log(2).index("data aside")) == is_api_down
+
+
+def test_a_damaged_log_is_left_to_the_server(tmp_path):
+    """The pod must start it, so that it can report or repair the damage."""
+    (tmp_path / "log").mkdir()
+    (tmp_path / "log/data.mdb").write_bytes(b"damaged" * 4096)
+    assert volume.cluster_of(tmp_path) == ""
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_a_failed_import_is_logged_with_its_error(pods):
+    """The command's last line is only a hint."""
+    pods.declare(1, zookeeper=f"{HOST}:{free_port()}")
+    pods.start(1)
+    pods.wait_logged(1, "exited with")
+    assert "cannot connect" in pods.log(1).partition("exited with")[2].splitlines()[0]
 
 
 @pytest.mark.parametrize(("is_running", "kept"), [(True, ["c"]), (False, ["a", "b", "c"])])
