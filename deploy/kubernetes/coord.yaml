@@ -46,7 +46,7 @@ metadata:
   name: coord
 automountServiceAccountToken: false
 ---
-# The leader's pod records the cluster's id here. No data is declared, so that applying or rolling
+# The first pod records the cluster's id here. No data is declared, so that applying or rolling
 # back this object keeps the record.
 apiVersion: v1
 kind: ConfigMap

@@ -94,6 +94,48 @@ def test_helm_does_not_shrink_a_cluster_whose_pods_cannot_follow(tmp_path, value
     assert bool(done.returncode) == ("Keep replicas=5" in done.stderr) == is_refused
 
 
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ("service.aliases={zk},bootstrap.zookeeper=zk:2181", "Service zk"),
+        (r"service.aliases={zk},bootstrap.zookeeper=a:1\,ZK.prod/app", "Service zk"),
+        ("fullnameOverride=zk,bootstrap.zookeeper=zk.prod.svc.cluster.local.:1", "Service zk"),
+        ("service.aliases={zk},bootstrap.zookeeper=zk.pro:2181", ""),
+        ("serviceAccount.create=false", "needs serviceAccount.name"),
+        ("serviceAccount.create=false,serviceAccount.name=mine", ""),
+        ("serviceAccount.create=false,managed=false", ""),
+        ("bootstrap.backup.claim=a,bootstrap.backup.file=/mnt/b", "such as b"),
+        ("service.externalTrafficPolicy=Local", "need service.type"),
+    ],
+)
+def test_harmful_values_are_refused_with_their_reason(values, error):
+    """Similar ones that are harmless render."""
+    command = ["helm", "template", CHART, "--namespace", "prod", "--set", values]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert bool(done.returncode) == bool(error)
+    assert error in done.stderr
+
+
+@pytest.mark.parametrize("key", ["storageClass", "defaultStorageClass"])
+def test_a_global_storage_class_only_adds_a_warning(key):
+    """The claim template of an existing release cannot change."""
+    objects = render({"global": {key: "fast"}})
+    assert key in objects["StatefulSet", "coord"]["metadata"].pop("annotations")["coord/warning"]
+    assert objects == render({})
+
+
+def test_a_backup_can_be_named_as_the_job_logs_it():
+    """That path includes the job's mount point."""
+    assert render({}, base=ALL_OBJECTS.replace("file=", "file=/backups/")) == render({})
+
+
+def test_an_internal_service_takes_an_address_and_omits_the_default_policy():
+    """Bitnami's values set that policy, which Kubernetes would reject."""
+    spec = {"type": "ClusterIP", "clusterIP": "10.0.0.9"}
+    objects = render({"service": spec | {"externalTrafficPolicy": "Cluster"}})
+    assert objects["Service", "coord"]["spec"] == render({})["Service", "coord"]["spec"] | spec
+
+
 def test_every_pod_can_run_where_the_servers_do():
     """The restore pod could neither pull its image nor reach a tainted node's volume."""
     placed = {"tolerations": [{"operator": "Exists"}], "nodeSelector": {"pool": "a"}}

@@ -52,6 +52,7 @@ env: []
 service:
   # ClusterIP (the default), NodePort or LoadBalancer.
   type: ""
+  clusterIP: ""
   annotations: {}
   nodePorts: {client: "", http: ""}
   externalTrafficPolicy: ""
@@ -76,6 +77,7 @@ containerSecurityContext: {}
 storage:
   # To change size later, see "Enlarge the volumes" in the manual. className cannot change.
   size: 10Gi
+  # global.storageClass and global.defaultStorageClass do not apply.
   className: ""
   # The volume also holds history, the log and snapshots: allow 4 GiB plus five times the quota.
   quota: 1GiB

@@ -43,7 +43,21 @@ because the selector of an existing StatefulSet cannot change.
 {{- $set = set $set $key $value }}
 {{- end }}
 {{- end }}
+{{- /* The backup job logs a file's path in its own container. */}}
+{{- with ($set.backup).file }}
+{{- $set = set $set "backup" (merge (dict "file" (trimPrefix "/backups/" .)) $set.backup) }}
+{{- end }}
 {{- with $set }}{{ toJson . }}{{ end }}
+{{- end }}
+
+{{/*
+Following a global class would change the claim template of an existing release, which Kubernetes
+rejects. Refusing it would block that upgrade too, and `helm template` cannot recognize a new release.
+*/}}
+{{- define "coord.storageWarning" -}}
+{{- if and (or (.Values.global).storageClass (.Values.global).defaultStorageClass) (not .Values.storage.className) -}}
+coord ignores global.storageClass and global.defaultStorageClass, so its volumes have the default StorageClass. To choose another, set storage.className when you first install it.
+{{- end }}
 {{- end }}
 
 {{/* The alert CoordBackupOld finds the CronJobs of all clusters by this prefix. */}}

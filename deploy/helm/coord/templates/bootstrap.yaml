@@ -1,4 +1,4 @@
-{{- $source := (.Values.bootstrap).backup | default dict }}
+{{- $source := (include "coord.bootstrap" . | default "{}" | fromJson).backup | default dict }}
 {{- if $source.file }}
 {{- $name := include "coord.name" . }}
 {{- $app := print $name "-bootstrap" }}

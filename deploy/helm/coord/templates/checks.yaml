@@ -18,6 +18,7 @@ Pods that run `coord serve` alone would leave voters behind. Only `coord pod` re
 {{- end }}
 {{- end }}
 
+{{- $services := list $name (print $name "-peers") (print $name "-ready") (print $name "-bootstrap") }}
 {{- with include "coord.bootstrap" . | default "{}" | fromJson }}
 {{- if not (include "coord.managed" $) }}
 {{- fail "the bootstrap values need managed=true" }}
@@ -28,7 +29,18 @@ Pods that run `coord serve` alone would leave voters behind. Only `coord pod` re
 {{- if and .args (not (or .backup .zookeeper)) }}
 {{- fail "bootstrap.args needs bootstrap.backup or bootstrap.zookeeper" }}
 {{- end }}
+{{- range .zookeeper | default "" | lower | nospace | splitList "/" | first | splitList "," }}
+{{- $host := splitList ":" . | first | trimSuffix "." }}
+{{- range concat $services (($.Values.service).aliases | default list) }}
+{{- if hasPrefix (print $host ".") (printf "%s.%s.svc.%s." . $.Release.Namespace $.Values.clusterDomain) }}
+{{- fail (printf "bootstrap.zookeeper names the Service %s, which this chart would overwrite. Import without that name in service.aliases or fullnameOverride. Afterwards, remove bootstrap.zookeeper and add the alias" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .backup }}
+{{- if hasPrefix "/" (.file | default "") }}
+{{- fail (printf "bootstrap.backup.file must be a path within the claim or remote, such as %s" (base .file)) }}
+{{- end }}
 {{- if or (not .file) (eq (empty .claim) (empty .remote)) }}
 {{- fail "bootstrap.backup needs a file, and either a claim or a remote" }}
 {{- end }}
@@ -45,6 +57,11 @@ Pods that run `coord serve` alone would leave voters behind. Only `coord pod` re
 {{- if and .remote (not (regexMatch "^[^/]+:" .remote)) }}
 {{- fail "backup.remote must have the form REMOTE:PATH, such as s3:my-bucket/coord" }}
 {{- end }}
+{{- end }}
+
+{{- $account := .Values.serviceAccount | default dict }}
+{{- if and (include "coord.managed" .) (dig "create" true (.Values.rbac | default dict)) (not (or $account.name (dig "create" true $account))) }}
+{{- fail "serviceAccount.create=false needs serviceAccount.name. Otherwise every pod with the default account would get the servers' Role" }}
 {{- end }}
 
 {{- if and .Values.tls.issuerRef (not .Values.tls.enabled) }}
@@ -74,13 +91,13 @@ Pods that run `coord serve` alone would leave voters behind. Only `coord pod` re
 
 {{- with .Values.service }}
 {{- range .aliases }}
-{{- if has . (list $name (print $name "-peers") (print $name "-ready") (print $name "-bootstrap")) }}
+{{- if has . $services }}
 {{- fail (printf "service.aliases: the chart already has a Service named %s" .) }}
 {{- end }}
 {{- end }}
 {{- $type := .type | default "ClusterIP" }}
-{{- if and (eq $type "ClusterIP") (or (.nodePorts).client (.nodePorts).http .externalTrafficPolicy) }}
-{{- fail "service.nodePorts and service.externalTrafficPolicy need service.type NodePort or LoadBalancer" }}
+{{- if and (eq $type "ClusterIP") (or (.nodePorts).client (.nodePorts).http (eq (toString .externalTrafficPolicy) "Local")) }}
+{{- fail "service.nodePorts and service.externalTrafficPolicy=Local need service.type NodePort or LoadBalancer" }}
 {{- end }}
 {{- if and (ne $type "LoadBalancer") (or .loadBalancerClass .loadBalancerIP .loadBalancerSourceRanges) }}
 {{- fail "the service.loadBalancer values need service.type=LoadBalancer" }}

@@ -33,7 +33,7 @@ subjects:
   - {kind: ServiceAccount, name: {{ include "coord.serviceAccount" . | toYaml }}}
 {{- end }}
 ---
-# The leader's pod records the cluster's id here. No data is declared, so that applying or rolling
+# The first pod records the cluster's id here. No data is declared, so that applying or rolling
 # back this object keeps the record.
 apiVersion: v1
 kind: ConfigMap
@@ -60,7 +60,11 @@ kind: Service
 metadata:
   {{- include "coord.metadata" (dict "root" $ "name" $name "annotations" $service.annotations) | nindent 2 }}
 spec:
-  {{- with pick $service "type" "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" | include "coord.optional" }}
+  {{- /* Kubernetes rejects even the default policy for an internal Service. */}}
+  {{- if eq ($service.type | default "ClusterIP") "ClusterIP" }}
+  {{- $service = omit $service "externalTrafficPolicy" }}
+  {{- end }}
+  {{- with pick $service "type" "clusterIP" "externalTrafficPolicy" "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" | include "coord.optional" }}
   {{- trim . | nindent 2 }}
   {{- end }}
   selector: {{ include "coord.selector" $ }}
@@ -140,7 +144,10 @@ spec:
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "coord.metadata" (dict "root" $ "name" $name) | nindent 2 }}
+  {{- /* Helm shows no notes for a subchart or with `helm template`. */}}
+  {{- $notes := dict }}
+  {{- with include "coord.storageWarning" . }}{{ $notes = dict "coord/warning" . }}{{ end }}
+  {{- include "coord.metadata" (dict "root" $ "name" $name "annotations" $notes) | nindent 2 }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
