@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 
 import pytest
 from hypothesis import given
@@ -130,6 +132,36 @@ def test_kill_reaches_a_child_in_another_session(tmp_path):
         assert is_alive(child)
     finally:
         tree.kill()
+    wait_until(lambda: not is_alive(child))
+
+
+def test_sigterm_reaches_a_command_that_leaves_the_shells_group(tmp_path):
+    """``timeout`` does that. Otherwise the program's shutdown would pass without being tested."""
+    log = tmp_path / "log"
+    tree = ProcessTree("timeout 600 sh -c 'echo $$; exec sleep 600'; true", os.environ, log)
+    try:
+        child = int(wait_until(log.read_text))
+        tree.terminate()
+        wait_until(lambda: not is_alive(child))
+    finally:
+        tree.kill()
+
+
+@pytest.mark.parametrize("wrapper", ["timeout 600", "setsid"])
+def test_a_wrapped_program_ends_with_its_supervisor(tmp_path, wrapper):
+    """The supervisor is killed, so it cannot clean up."""
+    log = tmp_path / "log"
+    log.touch()
+    script = (
+        "import os, pathlib, sys; from jepsen_lite.app.processes import ProcessTree;"
+        "tree = ProcessTree(sys.argv[1], os.environ, pathlib.Path('log')); print(); input()"
+    )
+    command = [sys.executable, "-uc", script, f"{wrapper} sh -c 'echo $$; exec sleep 120'; true"]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as supervisor:
+        supervisor.stdout.readline()
+        child = int(wait_until(log.read_text))
+        supervisor.kill()
     wait_until(lambda: not is_alive(child))
 
 
