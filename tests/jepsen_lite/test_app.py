@@ -18,7 +18,7 @@ from tests.polling import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(180)]
 ROOT = Path(__file__).parents[2]
-QUICK = ["--nodes=1", "--copies=2", "--time=0.1", "--rests=0.2", "--lasts=0.5"]
+QUICK = ["--nodes=1", "--copies=2", "--time=0.1", "--rests=0.2", "--lasts=0.5", "--app-timeout=90"]
 
 
 def service_of(page):
@@ -36,7 +36,8 @@ def run(tmp_path, monkeypatch, capsys):
     def run(command, faults, session_s=10):
         options = [f"--out={tmp_path}", f"--set=sessions.timeout_ms_max={session_s}s", *QUICK]
         status = cli.main(["run", "--app", command, "--faults", faults, *options])
-        output = capsys.readouterr().out
+        output, errors = capsys.readouterr()
+        assert output, errors
         (history,) = tmp_path.glob("*/history.jsonl")
         assert cli.main(["check", str(history)]) == status, output
         assert 'href="copy-2.log"' in history.with_name("report.html").read_text()
