@@ -51,7 +51,7 @@ class Monitor:
         """By copy and name."""
         self.excused = 0
         self.faults_at_work = 0
-        self._has_clock_faults = False
+        self._clock_faults_ns = FOREVER
         self._excused_until_ns: dict[object, int] = {}
         self._faults: dict[object, str] = {}
         self._previous_ns: dict[tuple[object, object, object], int] = {}
@@ -97,7 +97,7 @@ class Monitor:
         elif op.f == "resume":
             self._excused_until_ns[op.process] = op.complete_ns + PAUSE_GRACE_S * NS_PER_S
         elif op.f == "clock":  # Sessions may now expire early, which no copy can foresee.
-            self._has_clock_faults = True
+            self._clock_faults_ns = min(self._clock_faults_ns, op.complete_ns)
         elif op.f == "exit":
             for work in works:
                 self._end(work, op)
@@ -122,7 +122,7 @@ class Monitor:
         old, new = earlier.begin.value, later.begin.value
         if old is None or new is None or new <= old:
             suspects.append(later)
-        return self._has_clock_faults or any(
+        return self._clock_faults_ns < later.begin.complete_ns or any(
             time_ns <= self._excused_until_ns.get(work.begin.process, NEVER) for work in suspects
         )
 
@@ -173,6 +173,7 @@ def check(history: History) -> Judgement:
         judgement.cannot_say("no copy reported that it began to work")
         return judgement
     if not judgement.found:
+        _check_evidence(monitor)
         _check_recovery(judgement, ops, works)
         if not monitor.faults_at_work and not _met_server_fault(history, works):
             judgement.cannot_say("no fault met a copy at work")
@@ -194,6 +195,20 @@ def conclusion(judgement: dict[str, Any]) -> str:
             " and only a fencing token can guard against."
         )
     return "Only one copy worked at a time, and the work resumed after the faults."
+
+
+def _check_evidence(monitor: Monitor) -> None:
+    """Reports from which an overlap could not be proven do not show that there was none."""
+    pairs = {(work.begin.process, work.begin.key) for work in monitor.works}
+    if len({copy for copy, _ in pairs}) > 1 and len({name for _, name in pairs}) == len(pairs):
+        monitor.judgement.cannot_say(
+            "no two copies reported work under the same name; name the work, not the copy"
+        )
+    if work := next((work for work in monitor.active.values() if work.successors), None):
+        monitor.judgement.cannot_say(
+            f"{client(work.begin)} never reported the end of its work on {shown(work.begin.key)},"
+            f" although {client(work.successors[0].begin)} had begun"
+        )
 
 
 def _met_server_fault(history: History, works: list[Work]) -> bool:
