@@ -40,7 +40,9 @@ def run(tmp_path, monkeypatch, capsys):
         assert output, errors
         (history,) = tmp_path.glob("*/history.jsonl")
         assert cli.main(["check", str(history)]) == status, output
-        assert 'href="copy-2.log"' in history.with_name("report.html").read_text()
+        page = history.with_name("report.html").read_text()
+        assert 'href="copy-2.log"' in page
+        assert ("<tr><td>copy " in page) == ('"begin"' in history.read_text())
         return output
 
     return run
@@ -65,7 +67,8 @@ def test_the_tutorials_service_is_valid(run, tmp_path):
     (tmp_path / "service.py").write_text(service_of("operations/jepsen-lite.md"))
     command = f"python {tmp_path}/service.py web-$JEPSEN_LITE_COPY"
     output = run(command, "app-term,app-pause,kill:leader", session_s=5)
-    assert output.startswith("VALID: Copies overlapped only around a pause"), output
+    assert output.startswith("VALID: Copies overlapped only around a pause,"), output
+    assert "No stale write was accepted" in output
 
 
 def test_a_kazoo_leader_that_waits_for_lost_is_invalid(run):

@@ -160,4 +160,5 @@ class Copy:
     def _mark(self, event: str, detail: str = "") -> None:
         self._reports.mark(self.name, event)
         with self.log_file.open("a", encoding="utf-8") as log:
-            log.write(f"[jepsen-lite {time.strftime('%H:%M:%S')}] {event}{detail}\n")
+            when = f"{time.strftime('%H:%M:%S')}, at {self._reports.elapsed_s:.3f} s"
+            log.write(f"[jepsen-lite {when}] {event}{detail}\n")

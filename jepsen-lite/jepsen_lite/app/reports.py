@@ -15,7 +15,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from jepsen_lite.checkers.exclusive import Monitor, Work
-from jepsen_lite.history import Json, Op, Outcome
+from jepsen_lite.history import NS_PER_S, Json, Op, Outcome
 from jepsen_lite.recorder import Recorder, now_ns
 from jepsen_lite.wording import shown
 
@@ -42,12 +42,17 @@ class Reports:
         self._recorder = recorder
         self._offset = path.write_bytes(_HEADER)
         self._unfinished = b""
-        self._latest_ns = 0
+        self._first_ns = self._latest_ns = 0
 
     @property
     def is_decided(self) -> bool:
         """Whether more testing could not change the verdict."""
         return self.is_broken or bool(self.monitor.judgement.found)
+
+    @property
+    def elapsed_s(self) -> float:
+        """The time of the latest event, counted as in the verdict."""
+        return (self._latest_ns - self._first_ns) / NS_PER_S
 
     def read(self) -> None:
         """Record the lines that have been appended since the last call."""
@@ -119,5 +124,6 @@ class Reports:
     def _record(self, process: str, event: str, name: str | int | None, value: Json) -> None:
         if not self.is_broken:
             time_ns = self._latest_ns = max(now_ns(), self._latest_ns + 1_000)
+            self._first_ns = self._first_ns or time_ns
             op = Op(process, event, name, value, time_ns, time_ns, Outcome.OK)
             self.monitor.add(self._recorder.note(op))

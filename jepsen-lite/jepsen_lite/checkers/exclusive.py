@@ -18,8 +18,8 @@ from jepsen_lite.wording import client, shown
 PAUSE_GRACE_S: Final = 10
 """How long a resumed copy may take to notice that it was replaced."""
 _ADVICE: Final = {
-    "disconnect": "was cut off from the cluster, and must stop as soon as its connection is in"
-    " doubt (with kazoo, on SUSPENDED and not only on LOST)",
+    "disconnect": "was cut off from the cluster, and must stop all its threads and tasks as soon"
+    " as its connection is in doubt (with kazoo, on SUSPENDED and not only on LOST)",
     "terminate": "had received SIGTERM, and must finish its work before it releases its lock or"
     " closes its session",
     "pause": f"had resumed from a pause over {PAUSE_GRACE_S} s earlier, and must stop once it has"
@@ -180,21 +180,30 @@ def check(history: History) -> Judgement:
     judgement.figures = {
         "operations": len(ops),
         "excused_overlaps": monitor.excused,
+        "clock_faults": sum(op.f == "clock" for op in ops),
+        "effects_with_token": sum(op.f == "effect" and op.value is not None for op in ops),
         "longest_without_leader_s": round(_longest_idle_ns(ops) / NS_PER_S, 3),
     }
     return judgement
 
 
 def conclusion(judgement: dict[str, Any]) -> str:
-    """The first sentence of a result without violations, from the judgement in JSON form."""
+    """The summary of a result without violations, from the judgement in JSON form."""
     if judgement["reasons"]:
         return f"The test was inconclusive: {judgement['reasons'][0]}."
-    if judgement["figures"]["excused_overlaps"]:
+    figures = judgement["figures"]
+    fencing = (
+        "No stale write was accepted, which does not prove that the resource would reject one."
+        if figures["effects_with_token"]
+        else "No write with a token was reported, so fencing was not tested."
+    )
+    if figures["excused_overlaps"]:
+        cause = "a pause or a clock fault" if figures["clock_faults"] else "a pause"
         return (
-            "Copies overlapped only around a pause or a clock fault, which no program can prevent"
-            " and only a fencing token can guard against."
+            f"Copies overlapped only around {cause}, which no program can prevent and only a"
+            f" fencing token can guard against. {fencing}"
         )
-    return "Only one copy worked at a time, and the work resumed after the faults."
+    return f"Only one copy worked at a time, and the work resumed after the faults. {fencing}"
 
 
 def _check_evidence(monitor: Monitor) -> None:

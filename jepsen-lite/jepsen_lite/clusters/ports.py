@@ -30,7 +30,10 @@ def free_ports(first: int = FIRST) -> Generator[int, None, None]:
             except OSError:
                 continue
             yield from filter(_is_free, range(base, base + BLOCK))
-    raise OSError(f"no free port on {HOST} from {first} to {first + COUNT - 1}")
+    raise OSError(
+        f"no free port on {HOST} from {first} to {first + COUNT - 1}; wait for other runs to end,"
+        " or choose another range with --first-port"
+    )
 
 
 def _is_free(port: int) -> bool:

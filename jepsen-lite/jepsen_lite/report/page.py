@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from jepsen_lite.checkers import CHECKERS, exclusive
 from jepsen_lite.explanation import Explanation, explain
-from jepsen_lite.history import History
+from jepsen_lite.history import FOREVER, NS_PER_S, History
 from jepsen_lite.report import charts
 from jepsen_lite.report.stats import Span, Stats
 from jepsen_lite.terminal import escaped
@@ -46,6 +46,9 @@ def page(history: History, result: dict[str, Any]) -> str:
         "Operations": _operations(stats),
         "Configuration": _setup(history, result),
     }
+    if history.model == "app":  # Reports have no duration and no outcome.
+        del sections["Throughput"], sections["Latency"], sections["Operations"]
+        sections = {"Who worked when": _works(history), **sections}
     state = "" if explanation else " open"
     body = _verdict(history, stats, result, explanation) + "".join(
         f"<details{state}><summary><h2>{name}</h2></summary>{text}</details>"
@@ -95,10 +98,12 @@ def _verdict(
     if outputs := result.get("figures", {}).get("outputs"):
         links = ", ".join(f'<a href="{quote(name)}">{escape(name)}</a>' for name in outputs)
         lead += f"<p>Output of each copy: {links}</p>"
-    ok = sum(op.is_ok for op in history.ops)
+    ops = history.ops
+    counts = {"operations": len(ops), "succeeded": sum(op.is_ok for op in ops)}
+    if app:
+        counts = {"accepted writes": sum(op.f == "effect" for op in ops)}
     tiles = (
-        (f"{len(history.ops):,}", "operations"),
-        (f"{ok:,}", "succeeded"),
+        *((f"{count:,}", name) for name, count in counts.items()),
         (f"{stats.length_s:,.0f} s", "duration"),
         (f"{len(history.faults)}", "fault" if len(history.faults) == 1 else "faults"),
         gap,
@@ -163,6 +168,20 @@ def _finding(finding: dict[str, Any]) -> str:
     shown = f"<br><small>Show on the timeline: {links}</small>" if links else ""
     sentence = escape(escaped(finding["sentence"]))
     return f"<li><code>{escape(finding['rule'])}</code> {sentence}{shown}</li>"
+
+
+def _works(history: History) -> str:
+    monitor, start_ns = exclusive.Monitor(), history.start_ns
+    for op in sorted(history.ops, key=lambda op: op.complete_ns):
+        monitor.add(op)
+
+    def row(work: exclusive.Work) -> list[str]:
+        op, times = work.begin, (work.begin.complete_ns, work.end_ns)
+        span = ["" if it == FOREVER else f"{(it - start_ns) / NS_PER_S:.3f} s" for it in times]
+        cells = op.process, op.key, op.value, *span, work.fault
+        return ["" if it is None else escape(str(it)) for it in cells]
+
+    return _table(("Copy", "Work", "Token", "Begin", "End", "Fault"), map(row, monitor.works))
 
 
 def _timeline() -> str:
