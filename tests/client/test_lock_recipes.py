@@ -163,12 +163,13 @@ async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
             held = await Lock(client, "/l/held").acquire()
             for lock in (
                 Lock(client, "/l/private", acl=[Acl(ALL & ~ADMIN, "world", "anyone")]),
-                Lock(client, "/l/gone"),
-                Lock(client, "/l/gone/nested"),
                 Semaphore(client, "/l/gone-semaphore", 2),
                 ReadWriteLock(client, "/l/gone-rw").read,
             ):
                 await (await lock.acquire()).release()
+            # Were the outer path deleted first, the inner lock would create it as a plain parent.
+            async with Lock(client, "/l/gone"), Lock(client, "/l/gone/nested"):
+                pass
             async with client.watch("/l") as changes:
                 while any("gone" in name for name in await client.children("/l")):
                     await anext(changes)
