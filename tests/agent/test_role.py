@@ -17,7 +17,7 @@ from coord.agent.failover.election import Election
 from coord.agent.failover.session import OPEN_CLIENT
 from coord.agent.tasks import Report
 from coord.cli.agent.config import load
-from coord.model.errors import ConfigError, SessionExpiredError
+from coord.model.errors import ConfigError, RequestError, SessionExpiredError
 from coord_client import connect
 from coord_client.recipes import LeaderElection
 from tests.polling import until
@@ -143,6 +143,17 @@ class Pair:
                 await until(lambda host=host: host.ran and host.state in {"leading", "standby"})
         while sum(n.startswith("c-") for n in await self.hosts[0].client.children("/db")) < 2:
             await asyncio.sleep(0.01)
+
+    async def hand_over(self):
+        """Hand over as soon as the standby is queued. A cancelled campaign's entry is deleted in
+        the background, so the one that ``wait_queued`` saw may go before the next is created."""
+        while True:
+            await self.wait_queued()
+            try:
+                return await handover.request(self.hosts[1].client, "/db")
+            except RequestError as error:
+                if "no other healthy candidate" not in str(error):
+                    raise
 
 
 @pytest.fixture
@@ -321,8 +332,7 @@ async def test_a_gain_that_waited_is_skipped_if_the_role_is_gone(pair):
     await pair.start("gain", "loss")
     await until(lambda: a.ran)
     for _ in range(3):
-        await pair.wait_queued()
-        await handover.request(b.client, "/db")
+        await pair.hand_over()
         await until(lambda: {a.state, b.state} == {"leading", "standby"})
     a.file("loss").unlink()
     await a.stop()
@@ -340,8 +350,7 @@ async def test_a_host_does_not_campaign_while_it_is_being_demoted(pair, has_led)
     await until(lambda: a.ran)
     await b.start()
     if has_led:
-        await pair.wait_queued()
-        await handover.request(b.client, "/db")
+        await pair.hand_over()
     await until(lambda: "running the --on-standby" in demoted.report.hooks.status().summary)
     await other.stop()
     await asyncio.sleep(0.2)
@@ -386,8 +395,7 @@ async def test_a_check_must_pass_again_after_a_demotion(pair):
     await a.start(check=Check(cmd=f"! grep -q 'a standby' {pair.log}", interval_s=60, rise=1))
     await until(lambda: a.ran)
     await b.start()
-    await pair.wait_queued()
-    await handover.request(b.client, "/db")
+    await pair.hand_over()
     await until(lambda: a.state in {"unhealthy", "standby"})
 
     assert a.state == "unhealthy"
