@@ -1,1 +1,1 @@
-"""Faces clients: accepts sockets, recognises the protocol, moves bytes to and from the gateway."""
+"""Accepts client connections, detects their protocol and connects them to the gateway."""

@@ -17,7 +17,7 @@ _Holder = TypeVar("_Holder")
 
 
 class Buffers(Generic[_Holder]):
-    """The input or the output buffers of one server, those without progress for longest first.
+    """Tracks a server's input or output buffers, with the longest-stalled one first.
 
     Recorded sizes are upper bounds. ``measure`` gives the current size, and ``drop`` disconnects.
     """
@@ -47,7 +47,7 @@ class Buffers(Generic[_Holder]):
                 self._make_room()
 
     def release(self, holder: _Holder) -> None:
-        """The buffer is empty, or its connection is closed."""
+        """Stop tracking a buffer that has drained or whose connection has closed."""
         self._total -= self._held.pop(holder, 0)
 
     def _make_room(self) -> None:

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from coord.server.newcomers import Newcomers
 
 LINGER_MS: Final = 5_000
-"""For the last bytes of a connection that the node ends: nobody holds one by not reading."""
+"""How long a closing connection may take to flush, so that a client cannot keep it open by not
+reading."""
 _SLACK_BYTES: Final = 2 * REPLY_BURST_BYTES
 """An event with two of the largest values is written in pieces, behind earlier output."""
 
@@ -34,7 +35,7 @@ function that formats it, which can be called in a later time slice."""
 
 
 class ClientConnection(asyncio.Protocol):
-    """The ClientLink of a real socket. ``request_bytes_max`` binds ZooKeeper's clients."""
+    """The ClientLink of a real socket. ``request_bytes_max`` limits only ZooKeeper clients."""
 
     __slots__ = (
         "_address",
@@ -82,12 +83,12 @@ class ClientConnection(asyncio.Protocol):
         self._longest = 0
         """The largest write since the socket last drained."""
         self._timer: asyncio.TimerHandle | None = None
-        """How long the last bytes may take."""
+        """Aborts a closing connection after LINGER_MS."""
 
     # --- asyncio.Protocol -----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The socket is open; a client that says nothing for 5 s is closed."""
+        """Set up the socket and start the timeout for the client's first bytes."""
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(high=REPLY_BURST_BYTES)
         self._address = self._address_of(transport)
@@ -98,7 +99,7 @@ class ClientConnection(asyncio.Protocol):
         return f"{peer[0]}:{peer[1]}" if peer else ""
 
     def data_received(self, data: bytes) -> None:
-        """Requests, in whatever pieces the network delivered them."""
+        """Decode received bytes and pass the complete requests to the gateway."""
         codec = self._codec
         if codec is None:
             self._recognise(data)
@@ -121,7 +122,7 @@ class ClientConnection(asyncio.Protocol):
             self._input_waits()
 
     def _input_waits(self) -> None:
-        """Input was received that is not a complete request yet."""
+        """Called when input is buffered, so that a subclass can account for its memory."""
 
     def eof_received(self) -> bool | None:
         """The client has closed the connection. The transport closes this side too."""
@@ -130,7 +131,7 @@ class ClientConnection(asyncio.Protocol):
         return None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """EOF, reset or our own close."""
+        """Clean up after the socket has closed, whichever side closed it."""
         # A process that dies with unread input resets its connection. Other errors, such as a
         # retransmission timeout, do not come from the client, which may know nothing of them.
         if isinstance(exc, ConnectionResetError | BrokenPipeError):
@@ -145,12 +146,12 @@ class ClientConnection(asyncio.Protocol):
             self._on_closed(self)
 
     def pause_writing(self) -> None:
-        """The client reads more slowly than it asks: nothing new is served until it has read."""
+        """Stop serving the client's requests until it has read its pending replies."""
         if self._conn is not None:
             self._gateway.congested(self._conn)
 
     def resume_writing(self) -> None:
-        """It has read."""
+        """Serve the client again, now that the write buffer has drained."""
         self._longest = 0
         if self._conn is not None:
             self._gateway.drained(self._conn)
@@ -158,8 +159,11 @@ class ClientConnection(asyncio.Protocol):
     # --- ClientLink -----------------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Queue bytes for the client. Events cannot wait: a client that does not even read those
-        is dropped at the bound, and resumes later. One reply may be longer than the bound."""
+        """Queue bytes for the client, or abort the connection if too many are unsent.
+
+        Pausing a client's requests does not stop its watch events, so the buffer needs a limit. The
+        limit leaves room for one large reply.
+        """
         transport = self._transport
         if transport is not None:
             unsent = transport.get_write_buffer_size()
@@ -184,11 +188,11 @@ class ClientConnection(asyncio.Protocol):
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        """Go on."""
+        """Read from the socket again after ``pause_reading``."""
         if self._transport is not None:
             self._transport.resume_reading()
 
-    # --- how long it may take -------------------------------------------------------------------
+    # --- close timeout --------------------------------------------------------------------------
 
     def _set_timer(self, delay_ms: int, call: Callable[[], None]) -> None:
         self._stop_timer()
@@ -239,7 +243,7 @@ class ClientConnection(asyncio.Protocol):
         self.data_received(head)
 
     def give_up(self) -> None:
-        """Nothing was said, or a handshake stopped halfway."""
+        """Close the connection if the client has not sent a complete handshake in time."""
         if self._conn is None or self._conn.phase is Phase.NEW:
             self.close()
 

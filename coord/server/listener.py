@@ -1,4 +1,4 @@
-"""Accepts clients: limits in all and per address, and a graceful end."""
+"""Accepts clients within the total and per-address limits, and supports a graceful shutdown."""
 
 from __future__ import annotations
 
@@ -40,9 +40,12 @@ def handshakes_under(scheduler: Scheduler) -> RunSteps:
 
 
 class ClientListener:
-    """The client port. ``before_input`` runs ahead of any handling of received bytes;
-    ``on_closed`` after each connection that had been let in; ``words`` answers four-letter words;
-    ``serves_zookeeper``: its clients are let in, with requests up to ``request_bytes_max``."""
+    """The listener of the client port.
+
+    ``before_input`` is called before received bytes are handled, and ``on_closed`` after an
+    admitted connection ends. ``words`` answers four-letter words. If ``serves_zookeeper`` is set,
+    ZooKeeper clients are accepted, with requests of up to ``request_bytes_max``.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,7 @@ class ClientListener:
 
     async def start(self, sock: socket.socket, tls: Acceptor | None = None) -> None:
         """Accept on a bound socket."""
-        # Accepted sockets inherit it: a client that vanished is noticed in a minute, not never.
+        # Accepted sockets inherit TCP keepalive, which detects clients that vanish without closing.
         set_keepalive(sock, KEEPALIVE_IDLE_S, KEEPALIVE_INTERVAL_S)
         factory: Factory = self._accept
         if tls is not None:
@@ -110,7 +113,7 @@ class ClientListener:
                 server.close()
 
     async def wait_empty(self, timeout_s: float) -> bool:
-        """Wait until every client has gone, having been told to; False if some stayed."""
+        """Wait for all clients to disconnect. Returns False on timeout."""
         if not self._open:
             return True
         self._empty = asyncio.get_running_loop().create_future()
@@ -122,7 +125,7 @@ class ClientListener:
         return True
 
     def abort_all(self) -> None:
-        """Drop who has stayed, unsent bytes included."""
+        """Abort the remaining connections, discarding their unsent bytes."""
         for connection in list(self._open):
             connection.abort()
 
@@ -132,7 +135,7 @@ class ClientListener:
         return len(self._open)
 
     def admit(self, connection: ListenedConnection, host: str) -> bool:
-        """Count a new connection; False if it is one too many."""
+        """Count a new connection. Returns False if a limit is reached or the server is stopping."""
         if self._is_stopping:  # It was accepted just before ``stop_accepting``.
             return False
         if (
@@ -163,7 +166,7 @@ class ClientListener:
 
 
 class ListenedConnection(PacedConnection):
-    """A client connection that is counted, and ahead of whose input a stall is noticed."""
+    """A client connection that counts toward its listener's limits and uses its read queues."""
 
     __slots__ = ("_host", "_listener", "_queue", "_socket")
 
@@ -180,7 +183,7 @@ class ListenedConnection(PacedConnection):
         self._queue = listener.read_queue
         self._socket: QueuedTransport | None = None
         self._host: str | None = None
-        """Set while this connection counts."""
+        """The client's host, or None unless the connection is admitted and open."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Let the client in, or close at once."""
@@ -199,7 +202,7 @@ class ListenedConnection(PacedConnection):
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Requests."""
+        """Call ``before_input``, so that the server notices a stall before it handles requests."""
         if self._host is not None:
             self._listener.before_input()
             super().data_received(data)
@@ -211,7 +214,7 @@ class ListenedConnection(PacedConnection):
         return super()._native_codec()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The client is gone."""
+        """Leave the read queue and free the connection's slot."""
         if self._socket is not None:
             self._queue.remove(self._socket)
             self._socket = None
@@ -221,7 +224,7 @@ class ListenedConnection(PacedConnection):
             self._listener.left(self, host)
 
     def refuse_tls(self) -> None:
-        """Log the mistake too."""
+        """Refuse a TLS handshake on a plaintext port, and log it."""
         self._listener.tls_failures.add_unexpected_tls(self._host or "")
         super().refuse_tls()
 

@@ -1,6 +1,6 @@
-"""Connections that have yet to say who they are: one timer for all of them.
+"""Times out new connections that do not send their first bytes or their handshake.
 
-A timer of its own for each would cost a connection more memory than everything else it has.
+They share one timer, because a timer for each would take more memory than the rest of a connection.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ GIVEN_UP_AT_ONCE: Final = 200
 
 
 class Newcomer(Hashable, Protocol):
-    """Someone whose first bytes are awaited."""
+    """A new connection that is subject to the timeout."""
 
     def give_up(self) -> None:
-        """The time for them is over. Called once, unless discarded before."""
+        """Handle the timeout. It is not called after ``Newcomers.discard``."""
         ...
 
 
 class Newcomers:
-    """Those of one listener.
+    """The deadlines of one listener's new connections.
 
-    Invariant: oldest first, and as long as there is anyone the timer runs, at the latest to the
-    time of the oldest.
+    Invariant: deadlines are stored earliest first. While there are any, the timer is set to fire no
+    later than the first.
     """
 
     def __init__(self, timeout_ms: int) -> None:
@@ -36,13 +36,13 @@ class Newcomers:
         return len(self._due_s)
 
     def add(self, newcomer: Newcomer) -> None:
-        """Its time begins."""
+        """Start a connection's timeout."""
         self._due_s[newcomer] = asyncio.get_running_loop().time() + self._timeout_s
         if self._timer is None:
             self._set_timer(self._timeout_s)
 
     def discard(self, newcomer: Newcomer) -> None:
-        """It has said who it is, or left; an unknown one is no error."""
+        """Cancel a connection's timeout, if it has one."""
         self._due_s.pop(newcomer, None)
 
     def _set_timer(self, delay_s: float) -> None:

@@ -1,7 +1,7 @@
 """Decodes socket input under the scheduler, and keeps socket buffers within their limits.
 
-Input that finds no time waits here for its connection's job. To the gateway and to the client that
-is indistinguishable from a slow network, so no ordering rule is involved.
+When the time slice is used up, input is buffered and a scheduled job decodes it later. To the
+gateway and the client this looks like a slow network, so ordering is not affected.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 SHORT_READ_BYTES: Final = 256
 """A read this short, such as a heartbeat or one small request, is always decoded on arrival."""
 PIECE_BYTES: Final = 4 * KIB
-"""Decoded in one step, unless a single request is longer."""
+"""The bytes to decode in one step, unless a single request is longer."""
 
 
 class PacedConnection(ClientConnection):

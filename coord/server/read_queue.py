@@ -19,9 +19,10 @@ from coord.model.limits import KIB, MIB
 DIRECT_MAX: Final = 512
 """With more sockets, all are queued. They return to the loop when half as many are left."""
 READS_MAX: Final = 128
-"""In one iteration."""
+"""The sockets to read in one iteration of the event loop."""
 ROUND_ITERATIONS_MAX: Final = 80
-"""More are read if a pass over the queue would take longer, because heartbeats wait for it."""
+"""READS_MAX is exceeded if a pass over all sockets would otherwise take more iterations than this,
+because a heartbeat can wait for a whole pass."""
 READ_BYTES: Final = 256 * KIB
 ITERATION_BYTES: Final = 1 * MIB
 SHORT_READ_BYTES: Final = 16 * KIB
@@ -219,9 +220,9 @@ class QueuedTransport:
         self._raw.abort()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As the TCP transport's."""
+        """Delegate to the TCP transport."""
         return self._raw.get_extra_info(name, default)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """As the TCP transport's."""
+        """Delegate to the TCP transport."""
         self._raw.set_write_buffer_limits(high, low)

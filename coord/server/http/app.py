@@ -41,16 +41,17 @@ if TYPE_CHECKING:
 
 CONNECTIONS_MAX: Final = 256
 SPARE_CONNECTIONS: Final = 32
-"""Beyond these, for SUPERVISION alone: a node full of pages and watches is not dead."""
+"""Extra connections for the SUPERVISION routes, so that a full server still passes its probes."""
 SUPERVISION: Final = PROBES | {"/metrics", *(f"/commands/{name}" for name in COMMANDS)}
 PUBLIC: Final = frozenset({*PROBES, "/v1/login", "/", "/page/{name}"})
 """The routes that stay open if a login is required: health probes, and what signing in needs."""
 LINE_BYTES_MAX: Final = 256 * KIB
-"""A path of 64 KiB, every byte of it percent-encoded, and the query."""
+"""Enough for a fully percent-encoded path of 64 KiB and a query."""
 METHODS: Final = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
 KEEP_ALIVE_S: Final = 30.0
 SPARE_S: Final = 2.0
-"""The same on a spare connection: who supervises asks at once."""
+"""The idle timeout of a spare connection. It is short, because a probe sends its request at
+once."""
 STOP_WITHIN_S: Final = 0.5
 
 Accept = Callable[[], asyncio.BaseProtocol]
@@ -62,7 +63,7 @@ _TLS_FAILURES: Final = FailureLog("http")
 def make_application(
     services: Services, names: Collection[str], first: Sequence[Middleware] = ()
 ) -> web.Application:
-    """``names``: what this node may be called besides its addresses."""
+    """Build the application. ``names`` lists additional names to accept in the Host header."""
     node = services.node
     answers: Counter[tuple[str, int]] = Counter()
     exposition = metrics.make_exposition(node, answers)
@@ -86,7 +87,7 @@ def make_application(
     app[SERVICES] = services
 
     async def livez(_: web.Request) -> web.Response:
-        """Whoever answers is alive: the loop turns."""
+        """Always succeed, because any response proves that the event loop is running."""
         return _json({"alive": True})
 
     async def readyz(_: web.Request) -> web.Response:
@@ -116,7 +117,7 @@ def _json(value: Any, status: int = 200) -> web.Response:
 
 
 def _parser_log() -> logging.Logger:
-    """What aiohttp has to say, without a traceback for each client that speaks no HTTP."""
+    """A logger for aiohttp that drops its tracebacks for malformed requests."""
     found = logging.getLogger(f"{__name__}.aiohttp")
     found.addFilter(lambda record: not _is_bad_request(record))
     return found
@@ -144,7 +145,7 @@ async def _require_login(request: web.Request, handler: Handler) -> web.StreamRe
 
 @web.middleware
 async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Answers once on a spare connection, and only to who asks how the node is."""
+    """Limit a spare connection to one request, which must be for a SUPERVISION route."""
     connection = request.protocol
     if not isinstance(connection, _Connection) or not connection.is_spare:
         return await handler(request)
@@ -158,37 +159,37 @@ async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamRespo
 
 
 class _Connection(PacedHandler):
-    """One client. What cannot be read as HTTP is refused like everything else."""
+    """An HTTP connection that drops stalled clients and reports parse errors as problem details."""
 
     __slots__ = ("_stalled", "is_silent", "is_spare", "others")
     is_spare: bool
     is_silent: bool
-    """It has asked nothing yet."""
+    """On a spare connection, whether no request has arrived yet."""
     others: dict[_Connection, None]
     """All open connections, this one among them, oldest first."""
     _stalled: asyncio.TimerHandle | None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Whatever its client does not take at once is waited for, but not for ever."""
+        """Set the write buffer's limit to 0, so that any unsent byte starts the stall timer."""
         self._stalled = None
         super().connection_made(transport)
         assert self.transport is not None
         self.transport.set_write_buffer_limits(high=0)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Make room for another."""
+        """Free the connection's slot and cancel its stall timer."""
         self.others.pop(self, None)
         self._stop_waiting()
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
-        """Something waits for the client."""
+        """Start the timer that aborts the connection if the client stops reading."""
         super().pause_writing()
         if self.transport is not None:
             self._wait_for_reader(self.transport)
 
     def resume_writing(self) -> None:
-        """It has taken everything."""
+        """Cancel the stall timer, now that the write buffer is empty."""
         self._stop_waiting()
         super().resume_writing()
 
@@ -213,7 +214,7 @@ class _Connection(PacedHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """The answer to it, after which the connection is closed."""
+        """Build the response to a parse error or an internal error. It closes the connection."""
         if "HTTPS traffic" in (message or ""):  # aiohttp has recognised a TLS handshake.
             _TLS_FAILURES.add_unexpected_tls(request.remote or "")
         super().handle_error(request, status, exc, message)
@@ -227,10 +228,10 @@ class _Connection(PacedHandler):
 
 
 class _Refused(asyncio.Protocol):
-    """A connection too many."""
+    """Handles a connection that exceeds the limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Close it."""
+        """Close the connection without a response."""
         transport.close()
 
 
@@ -255,8 +256,11 @@ class HttpServer:
         first: Sequence[Middleware] = (),
         collector: Collector | None = None,
     ) -> None:
-        """``names``: what the node may be called. ``trusted``: networks from which passwords are
-        taken without TLS. ``collector``: the source of the replies under /commands."""
+        """Build the application without starting it.
+
+        ``names`` lists additional names to accept in the Host header. ``trusted`` lists networks
+        that may send passwords without TLS. ``collector`` supplies the replies under /commands.
+        """
         self.services = Services(NodeAccess(node), trusted)
         app = make_application(self.services, names, first)
         if collector is not None:
@@ -268,7 +272,7 @@ class HttpServer:
     async def start(
         self, sock: socket.socket, wrap: Callable[[Accept], Accept] = lambda accept: accept
     ) -> None:
-        """Accept. Raises OSError."""
+        """Start accepting connections on a bound socket. Raises OSError."""
         await self._runner.setup()
         serve, loop = self._runner.server, asyncio.get_running_loop()
         assert serve is not None
@@ -289,7 +293,7 @@ class HttpServer:
                 logger=self._logger,
                 max_line_size=LINE_BYTES_MAX,
                 keepalive_timeout=SPARE_S if is_spare else KEEP_ALIVE_S,
-                # A few kilobytes can unfold to what keeps the loop for seconds.
+                # Decompressing a small body could block the event loop for seconds.
                 auto_decompress=False,
             )
             connection.is_spare, connection.is_silent = is_spare, True
@@ -302,7 +306,7 @@ class HttpServer:
         self._server = await loop.create_server(wrap(accept), sock=sock)
 
     async def stop(self) -> None:
-        """Answer what is being answered, then close."""
+        """Stop accepting, give running requests a moment to finish, and close all connections."""
         if self._server is not None:
             self._server.close()
         await self.services.stop()

@@ -1,7 +1,6 @@
-"""ZooKeeper's four-letter words: what its operators, dashboards and probes ask a server.
+"""ZooKeeper's four-letter words, which operators, dashboards and probes send to the client port.
 
-What it does: answers a word in text, in the format of ZooKeeper 3.8, then the connection is closed.
-``info`` are plain values, ``render`` and ``listings`` turn them into text, ``collect`` reads them
-off a running node, ``responder`` knows which word is which and which may be answered. Rendering
-reads nothing and knows no node, so that its format is tested for given values.
+The server replies in ZooKeeper 3.8's text format and closes the connection. ``responder`` checks
+that a word is allowed and dispatches it. ``collect`` reads the server's state into the plain values
+of ``info``. ``render`` and ``listings`` format those values, and can be tested without a server.
 """

@@ -1,5 +1,7 @@
-"""Reads what the words tell off a running node. Everything here is asked for by an operator, so it
-may cost a pass over connections or sessions, but never one over the tree; lists are bounded.
+"""Collects the values for four-letter words from a running server.
+
+These requests are infrequent, so they may iterate over connections or sessions, but never over the
+tree. Listings have a bounded length.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ and as much to format."""
 
 
 class Collector:
-    """One node, its client port, and the settings that ``conf`` shows."""
+    """Reads the state of one server and its client port, and the settings that ``conf`` shows."""
 
     def __init__(
         self,
@@ -84,8 +86,10 @@ class Collector:
     # --- the node -------------------------------------------------------------------------------
 
     def is_serving(self) -> bool:
-        """In quorum and caught up, as far as this node knows, or content to be read: what a
-        ZooKeeper server is before it answers at all. Not while it sends all clients away."""
+        """Whether the server is serving in ZooKeeper's sense, which most words require.
+
+        It must be caught up with a quorum or be in read-only mode, and it must not be stuck.
+        """
         is_of_use = self._has_quorum() or self._node.gateway.is_read_only
         return is_of_use and not self._node.condition().is_stuck
 
@@ -96,7 +100,7 @@ class Collector:
         )
 
     def mode(self) -> str:
-        """What part a serving node plays, by ZooKeeper's names."""
+        """The server's role, under ZooKeeper's name for it."""
         members = self._node.members
         if self._node.gateway.is_read_only:
             return render.READ_ONLY
@@ -227,7 +231,7 @@ class Collector:
         )
 
     def _deadlines(self) -> tuple[Deadline, ...] | None:
-        """Of sessions, in Unix time; None unless this node leads."""
+        """The sessions' expiry times in Unix time, or None unless this server is the leader."""
         clock = self._node.clock
         skew_ms = clock.wall_ms() - clock.monotonic_ms()
         due = self._node.session_deadlines()
@@ -270,12 +274,12 @@ class Collector:
     # --- resets ---------------------------------------------------------------------------------
 
     def reset_connections(self) -> None:
-        """Every connection counts from here on."""
+        """Reset each connection's statistics, for ``crst``."""
         gateway = self._node.gateway
         gateway.traffic.reset_connections(gateway.connections)
 
     def reset_server(self) -> None:
-        """The server's totals count from here on; those of connections go on."""
+        """Reset the server's statistics but not those of its connections, for ``srst``."""
         gateway = self._node.gateway
         gateway.traffic.reset(gateway.connections)
 

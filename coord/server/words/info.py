@@ -1,4 +1,4 @@
-"""What the words tell, as plain values. Times in milliseconds, sizes in bytes."""
+"""The values that four-letter words report. Times are in milliseconds, and sizes in bytes."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class LeaderInfo(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class QuorumInfo:
-    """What only a leader knows of the others. ``learners``: all that follow, voting or not."""
+    """The leader's counts of other members. ``learners`` includes followers and observers."""
 
     learners: int
     synced_followers: int
@@ -68,11 +68,11 @@ class MonitorInfo:
     entries_applied: int
     connections_refused: int
     quorum: QuorumInfo | None
-    """None on whoever does not lead."""
+    """None unless this server is the leader."""
 
 
 class ConnectionInfo(NamedTuple):
-    """One client. ``session`` 0: it has none, and what follows means nothing."""
+    """One connection's statistics. If ``session`` is 0, the fields after it are not meaningful."""
 
     address: str
     is_read: bool
@@ -125,7 +125,7 @@ class WatchInfo(NamedTuple):
 
 
 class Deadline(NamedTuple):
-    """When something ends unless it is heard of, in Unix time, and the line that names it."""
+    """The Unix time at which a session or connection expires, and its line in ``dump``."""
 
     at_ms: int
     line: str
@@ -138,7 +138,7 @@ class SessionsInfo:
     sessions: tuple[tuple[int, int], ...]
     """(id, timeout) of open sessions, by id."""
     deadlines: tuple[Deadline, ...] | None
-    """Of sessions; None on whoever does not lead and therefore does not know them."""
+    """The sessions' deadlines. Only the leader knows them, so other servers have None."""
     ephemerals: tuple[tuple[int, tuple[str, ...]], ...]
     """(session, paths) of sessions that have some."""
     connections: tuple[Deadline, ...]

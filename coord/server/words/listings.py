@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 LISTING_BYTES_MAX: Final = 1 * MIB
 DEADLINE_STEP_MS: Final = 2_000
-"""Deadlines are shown rounded up to this, so that few sets hold many sessions."""
+"""Deadlines are rounded up to a multiple of this, which groups the sessions into a few sets."""
 
 
 def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:
-    """The lines, escaped and ended; those that do not fit are counted in their place."""
+    """Escape and join the lines. Those beyond ``bytes_max`` are replaced by their count."""
     lines = list(lines)
     if sum(map(len, lines)) <= bytes_max and "".join(lines).replace("\t", "").isprintable():
         whole = "\n".join([*lines, ""])  # The usual listing needs no work for each line.
@@ -43,7 +43,7 @@ def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:
 
 
 def missing(left_out: int) -> Iterator[str]:
-    """The line that stands for what is not listed, if anything is not."""
+    """Yield a line with the number of omitted entries, if there are any."""
     if left_out:
         yield f"({left_out} left out)"
 
@@ -108,7 +108,7 @@ def _dump_lines(info: SessionsInfo) -> Iterator[str]:
 
 
 def _sets(title: str, deadlines: Iterable[Deadline]) -> Iterator[str]:
-    """What ends together, earliest first."""
+    """Yield the lines of ``dump`` that group entries by rounded deadline, earliest first."""
     step_ms = DEADLINE_STEP_MS
     ordered = sorted((-(-at_ms // step_ms) * step_ms, line) for at_ms, line in deadlines)
     sets = [(at_ms, list(members)) for at_ms, members in groupby(ordered, itemgetter(0))]

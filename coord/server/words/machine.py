@@ -1,5 +1,8 @@
-"""What the words tell of the process and its machine. None of it can fail: who asks how a node
-does must not end it."""
+"""Reads process and host information for four-letter words.
+
+Unavailable information gets a fallback value, because a monitoring request must not stop the
+server.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _OPEN_DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
 def environment(version: str) -> tuple[tuple[str, str], ...]:
-    """The rows of ``envi``; the keys that ZooKeeper has too bear its names."""
+    """The rows of ``envi``, under ZooKeeper's keys where it has an equivalent."""
     machine = platform.uname()
     return (
         ("zookeeper.version", version),
@@ -37,7 +40,7 @@ def environment(version: str) -> tuple[tuple[str, str], ...]:
 
 
 def _user_name() -> str:
-    """Containers run under ids that nobody has named."""
+    """The user's name, or the uid if it has no passwd entry, as is common in containers."""
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:
@@ -45,7 +48,7 @@ def _user_name() -> str:
 
 
 def _working_directory() -> str:
-    """Somebody may have removed it."""
+    """The working directory, or "" if it has been removed."""
     try:
         return str(Path.cwd())
     except OSError:
@@ -53,7 +56,7 @@ def _working_directory() -> str:
 
 
 def open_descriptors() -> int | None:
-    """Descriptors open now; None where there is no /proc, or none is left to look there."""
+    """The number of open descriptors, or None if /proc is missing or cannot be read."""
     try:
         # Since Linux 6.2 the size is the count. Listing 10,000 descriptors takes 10 ms.
         count = _OPEN_DESCRIPTORS.stat().st_size
@@ -63,13 +66,13 @@ def open_descriptors() -> int | None:
 
 
 def descriptors_max() -> int | None:
-    """Descriptors that may be open; None: as many as the system has."""
+    """The soft limit on open descriptors, or None if it is unlimited."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return None if soft == resource.RLIM_INFINITY else soft
 
 
 def directory_sizes(directory: Path) -> DirectoryInfo:
-    """Lengths of a data directory's files. One that goes meanwhile is not counted."""
+    """Sum the file sizes in a data directory, skipping files that are deleted meanwhile."""
     sizes = {True: 0, False: 0}
     for parent, _, names in os.walk(directory):
         is_log = Path(parent).name == LOG_DIRECTORY

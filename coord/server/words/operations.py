@@ -1,4 +1,4 @@
-"""What a client asked last, as ``cons`` abbreviates it. Ours without a counterpart are ``NA``."""
+"""ZooKeeper's abbreviations for request types, which ``cons`` shows as the last operation."""
 
 from __future__ import annotations
 
@@ -35,5 +35,5 @@ _NAMES: Final[dict[type, str]] = {
 
 
 def name_of(request: type | None) -> str:
-    """Of a request's type."""
+    """The abbreviation of a request type, or ``NA`` if it has none."""
     return NONE if request is None else _NAMES.get(request, NONE)

@@ -1,6 +1,6 @@
-"""Words about one server as a whole: values in, text out, in ZooKeeper 3.8's format.
+"""Formats the four-letter words that describe a whole server, as ZooKeeper 3.8 does.
 
-Programs read these lines: a label, a separator or a line end is not ours to improve.
+Monitoring tools parse this text, so labels, separators and line endings must not change.
 """
 
 from __future__ import annotations

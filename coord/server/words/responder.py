@@ -1,4 +1,4 @@
-"""Which word means what, who may ask it, and what a node says that is not serving."""
+"""Dispatches four-letter words, checking that each is allowed and that the server is serving."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def _refusal(name: str, allowed: Collection[str], requires_login: bool) -> str:
 
 
 def _isro(collector: Collector) -> str:
-    """``null`` is ZooKeeper's word for a server without a quorum, too."""
+    """Return ``rw`` or ``ro``, or ``null`` if the server is not serving, as ZooKeeper does."""
     if not collector.is_serving():
         return "null"
     return "ro" if collector.mode() == render.READ_ONLY else "rw"
@@ -85,7 +85,7 @@ def _cons(clients: ClientsInfo) -> str:
 
 
 def _stat(server: ServerInfo, collector: Collector) -> str:
-    """Collects the clients too, because the first step has passed over all connections."""
+    """Format ``stat``. Clients are collected in this second step to keep the first one short."""
     return render.stat(server, _lines(collector.clients(brief=True), brief=True))
 
 

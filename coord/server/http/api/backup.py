@@ -17,12 +17,14 @@ if TYPE_CHECKING:
     from coord.raft.types import SnapshotMeta
 
 TAKEN_S: Final = 600.0
-"""How long copying and checking may take."""
+"""The timeout for taking and verifying the snapshot."""
 
 
 async def backup(call: Call) -> web.StreamResponse:
-    """Take a snapshot, have it verified, and send it: its last 32 bytes, and Coord-Checksum, are
-    the SHA-256 of all before."""
+    """Take, verify and send a snapshot.
+
+    The file's last 32 bytes are the SHA-256 of the rest. The Coord-Checksum header repeats them.
+    """
     require_backup_access(call)
     services = call.services
     if services.backing_up.locked():
@@ -75,7 +77,7 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
             await send(call.request, response, data)
             await call.take_turn()  # A client that reads fast never makes ``send`` wait.
     except ConnectionResetError:
-        pass  # The length that was announced tells the client that it is not whole.
+        pass  # The client can tell from Content-Length that the download is incomplete.
     if offset < meta.length and call.request.transport is not None:
         call.request.transport.abort()
     return response

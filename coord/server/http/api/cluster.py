@@ -51,7 +51,7 @@ async def status(call: Call) -> web.StreamResponse:
 
 
 async def cluster(call: Call) -> web.StreamResponse:
-    """All members, with what those say that answered."""
+    """Describe the cluster, including the status of each member that responded."""
     statuses = await _statuses(call)
     found = diagnose(_views(statuses))
     node = call.node
@@ -72,7 +72,7 @@ async def cluster(call: Call) -> web.StreamResponse:
             _member(today[seat["id"]], seat, statuses)
             | {"unfit": seat["id"] in found.unfit, "ready": seat["id"] in ready}
             for seat in own["members"]
-            if seat["id"] in today  # What was gathered a moment ago may tell of others.
+            if seat["id"] in today  # The cached status may list a removed member.
         ],
         "waiting": [{"id": int(it.id), "peer": it.peer} for it in node.waiting_to_join()],
         "fault_tolerance": _strength_fields(fault_tolerance.strength(seats)),
@@ -104,7 +104,7 @@ def _views(statuses: dict[int, dict[str, Any]]) -> list[NodeView]:
 
 
 def _seats(statuses: dict[int, dict[str, Any]]) -> list[Seat]:
-    """The leader vouches for a member that this server cannot ask."""
+    """The members' states, using the leader's view of any that this server cannot reach."""
     return seats_of(_views(statuses), believe_links=True)
 
 
@@ -128,12 +128,16 @@ def _member(
 
 
 def _own_status(status: dict[str, Any]) -> dict[str, Any]:
-    """Without what stands elsewhere in the answer."""
+    """A member's status without the fields that the response gives for the whole cluster."""
     return {name: told for name, told in status.items() if name not in {"members", "leaders"}}
 
 
 def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
-    """Of samples of the same revision; None if no two members have told one."""
+    """Whether the members' digests of the same revision are equal.
+
+    A digest alarm always gives False. Otherwise the result is None if no two members reported the
+    same revision.
+    """
     by_revision: dict[int, set[str]] = {}
     told = 0
     for status in statuses:
@@ -149,7 +153,7 @@ def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
 
 
 def _leaders(statuses: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """One line for each term, by whoever knows most of why it began; newest first."""
+    """One record per term, newest first, from the member with the most specific election reason."""
     best: dict[int, dict[str, Any]] = {}
     for status in statuses:
         for told in status.get("leaders") or ():
@@ -177,7 +181,7 @@ def _strength_fields(strength: Strength) -> dict[str, Any]:
 
 
 async def change(call: Call) -> web.StreamResponse:
-    """Change the membership or who leads; a dry run only says what that would do."""
+    """Change the membership or transfer leadership. A dry run only reports the effect."""
     body = await call.json()
     action, who = member(body, "action", str), member(body, "member", int)
     dry_run, force = member(body, "dry_run", bool, False), member(body, "force", bool, False)
@@ -218,7 +222,7 @@ async def _carry_out(call: Call, action: str, who: int) -> None:
 
 
 async def samples(call: Call) -> web.StreamResponse:
-    """The last minutes, second by second."""
+    """Get this server's recent per-second throughput and latency."""
     return answer(call.services.samples.told())
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coord.server.http.context.calls import Call
 
 DELETED_MAX: Final = 10_000
-"""Nodes that one request deletes."""
+"""The largest subtree, in znodes, that a request may delete."""
 BATCH: Final = 200
 BATCH_BYTES: Final = TXN_BYTES_MAX // 2
 LISTED_AT_ONCE: Final = 500
@@ -26,9 +26,10 @@ RACES_MAX: Final = 16
 
 
 async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[int, int]:
-    """(revision, how many) once nothing is left; what others add meanwhile goes too.
+    """Delete a subtree, and return the last revision and the number of deleted znodes.
 
-    Not atomic: if it fails halfway, what was deleted stays deleted. Raises CoordError.
+    Znodes that other clients add meanwhile are deleted too. The deletion is not atomic, so a
+    failure can leave part of the subtree. Raises CoordError.
     """
     async with call.caller() as caller:
         await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
@@ -51,7 +52,7 @@ async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[int
 
 
 def _batches(paths: list[str]) -> Iterator[list[str]]:
-    """As many at a time as one transaction takes."""
+    """Split the paths into batches that each fit in one transaction."""
     batch: list[str] = []
     size = 0
     for path in paths:
@@ -70,8 +71,11 @@ def _is_race(error: TransactionError) -> bool:
 async def _check_parents(
     call: Call, root: str, parents: Iterable[str], who: authorization.Who
 ) -> bool:
-    """Raises TransactionError. Apply would refuse too, but its error names a znode that the caller
-    may not list. Returns False if a parent was deleted while an ACL was loaded."""
+    """Raise TransactionError unless the caller may delete the children of every parent.
+
+    The delete itself would fail too, but its error could name a znode that the caller may not list.
+    Returns False if a parent was deleted while an ACL was being loaded.
+    """
     for parent in parents:
         await call.load_acl(parent)
         if call.node.reader.stat(parent) is None:

@@ -43,18 +43,18 @@ if TYPE_CHECKING:
 
 CHANGES_MAX: Final = 500
 READ_AT_ONCE: Final = 16
-"""Changes read before others have a turn: they may hold a megabyte each."""
+"""The changes to read before yielding to other work. Each can hold a megabyte."""
 VALUES_BYTES_MAX: Final = 4 * MIB
-"""Of one answer; what does not fit is for the next."""
+"""A page of history ends once its values exceed this size."""
 
 
 async def history(call: Call) -> web.StreamResponse:
-    """What happened to a node, newest first."""
+    """List a znode's changes, newest first."""
     path, query = call.path, call.query
     limit = query.number("limit", 50, 1, CHANGES_MAX)
     before, with_values = query.number("before", 0), query.is_set("values", default=True)
     async with call.caller() as caller:
-        with contextlib.suppress(NoNodeError):  # Its past may be known all the same.
+        with contextlib.suppress(NoNodeError):  # A deleted znode can still have a history.
             await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
         rows, following = await _rows(call, caller, path, before, limit, with_values=with_values)
     reader = call.node.reader
@@ -72,7 +72,7 @@ async def history(call: Call) -> web.StreamResponse:
 async def _rows(
     call: Call, caller: Caller, path: str, before: int, limit: int, *, with_values: bool
 ) -> tuple[list[dict[str, Any]], int]:
-    """(newest first, where to go on; 0: there are no more)."""
+    """Return the changes, newest first, and the next page's ``before`` (0 on the last page)."""
     rows: list[dict[str, Any]] = []
     await call.take_turn()
     size = 0

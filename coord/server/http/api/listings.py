@@ -81,7 +81,7 @@ def _listed(
 
 
 def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
-    """None: it is gone, or its ACL hides it."""
+    """The packed Stat, or None if the znode is missing or the caller may not read it."""
     reads = call.node.reads
     if conn.is_confined:
         with suppress(NoAuthError, NoNodeError):
@@ -144,7 +144,7 @@ async def count(call: Call) -> web.StreamResponse:
 
 
 async def watchers(call: Call) -> web.StreamResponse:
-    """Which clients of this node hear of changes of a node."""
+    """List this server's clients that watch a znode."""
     path = call.path
     async with call.caller() as caller:
         await caller.ask(rq.Exists(path, False, int(ReadLevel.STALE)))

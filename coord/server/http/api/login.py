@@ -34,7 +34,7 @@ _ANSWER: Final = obj({
 
 
 async def sign_in(call: Call) -> web.StreamResponse:
-    """Take a user's password, once; the cookie stands for it from then on."""
+    """Verify a password and set a login cookie, which authenticates later requests."""
     if not call.services.trust.is_confidential(call.request):
         raise NotSecureError
     body = await call.json()
@@ -61,7 +61,7 @@ async def sign_in(call: Call) -> web.StreamResponse:
 
 
 async def who(call: Call) -> web.StreamResponse:
-    """Who is signed in, and what its page must send with a change."""
+    """Get the signed-in user and the CSRF token that its writes must carry."""
     return _told(call, call.services.logins.of(call.request))
 
 

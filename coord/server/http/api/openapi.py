@@ -31,11 +31,11 @@ _PATH_PARAMETERS: Final[dict[str, Schema]] = {
     },
 }
 _WRITES: Final = frozenset({"/v1/nodes/{path}", "/v1/acl/{path}", "/v1/transactions"})
-"""Where a write may be numbered."""
+"""The routes whose writes accept a Coord-Sequence header."""
 
 
 def document(endpoints: Iterable[Endpoint], version: str) -> dict[str, Any]:
-    """All of it."""
+    """Build the OpenAPI document for these endpoints."""
     paths: dict[str, dict[str, Any]] = {}
     for endpoint in endpoints:
         paths.setdefault(endpoint.path, {})[endpoint.method.lower()] = _operation(endpoint)

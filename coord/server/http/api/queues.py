@@ -53,7 +53,7 @@ from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
 
 _SESSION: Final = int(ReadLevel.SESSION)
-"""Enough after the linearizable read of the queue's mark."""
+"""A session read is current enough, because it follows a linearizable read of the queue's mark."""
 
 
 def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
@@ -69,7 +69,10 @@ def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
 def _count(
     look: Look, path: str, name: str, pattern: re.Pattern[str], listed_max: float = FEW_ITEMS
 ) -> Steps[int | None]:
-    """The entries of a directory; None if it is unreadable. In a large one, every child counts."""
+    """Count a directory's children that match ``pattern``, or return None if it is unreadable.
+
+    With more than ``listed_max`` children, all are counted without checking their names.
+    """
     if (directory := (yield from look.child(path, name))) is None:
         return None if look.exists(join(path, name)) else 0
     if (children := directory[2].num_children) > listed_max:

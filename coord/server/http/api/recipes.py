@@ -1,6 +1,7 @@
 """Endpoints that inspect, join and leave locks, elections and services.
 
-The endpoints of other recipes reuse the part that finds and reads them.
+A recipe is recognised by its mark, which is the value of its root znode. The endpoints of other
+recipes reuse the code that finds and reads them.
 """
 
 from __future__ import annotations
@@ -62,20 +63,21 @@ LOOKED_MAX: Final = 20_000
 """Znodes that one request for a listing looks at."""
 WAITERS_TOLD_MAX: Final = 100
 NAMES_MAX: Final = 10_000
-"""Of one line that are looked at; who stands further back is not counted."""
+"""The most children that are listed for one recipe. Further waiters are not counted."""
 NAMES_AT_ONCE: Final = 2_000
 FEW_CHILDREN: Final = 50
 STEP_BYTES: Final = 4 * MIB
-"""Of znodes read in one step. A page also ends with the recipe that reaches this."""
+"""The bytes of znodes to read in one step. A page also ends with the recipe that reaches this."""
 ENTRY_BYTES: Final = 400
 DECODED_BYTES: Final = 100 * ENTRY_BYTES
-"""Of members in one turn."""
+"""The cost of the service members to decode before yielding to other work."""
 USUAL_ACLS: Final = 8
-"""So many different ACLs of up to a KiB cause no pause, which keeps a recipe at one revision."""
+"""This many distinct ACLs of up to 1 KiB are checked without yielding, so that a typical recipe is
+read at a single revision."""
 WAIT_MS_MAX: Final = 60_000
 
 
-# --- looking ------------------------------------------------------------------------------------
+# --- reading recipes ----------------------------------------------------------------------------
 
 
 class Kind(NamedTuple):
@@ -148,7 +150,7 @@ _Child = tuple[str, bytes, Stat]
 
 
 class Look:
-    """At recipes, as far as the caller's identities may see them."""
+    """Reads recipes for one request, leaving out the znodes that the caller may not read."""
 
     def __init__(self, call: Call, who: tuple[tuple[str, str], ...], kind: Kind) -> None:
         self._node = call.node
@@ -156,11 +158,11 @@ class Look:
         self._kind = kind
         self._usual: set[bytes] = set()
         self.revision = call.node.reader.revision
-        """That at which the last recipe's holder or first members were read."""
+        """The revision at which the last recipe's holder or first members were read."""
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
         self._services: list[tuple[dict[str, Any], Iterator[_Child | None]]] = []
-        """Those told so far, each with the members that it lacks."""
+        """The services described so far, each with the members that are still to be added."""
 
     async def add_members(self, call: Call) -> None:
         """Complete the services in turns. Decoding takes several times as long as reading."""
@@ -185,7 +187,7 @@ class Look:
         return found is not None and self._kind.is_mark(found[0])
 
     def _load(self, path: str) -> Steps[None]:
-        """The pauses that must precede ``read``."""
+        """Load the znode's ACL in steps if it is long, so that ``read`` does not block."""
         packed = self._node.reader.packed_acl(path) or b""
         if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
             self._usual.add(packed)
@@ -230,7 +232,7 @@ class Look:
         return names, Stat.unpack(stat).num_children
 
     def lock_queue(self, path: str) -> Steps[dict[str, Any] | None]:
-        """A lock or an election."""
+        """Describe a lock's or election's holder and waiters, or return None if it is gone."""
         if (listed := (yield from self.names(path))) is None:
             return None
         queue = queue_of(listed[0])
@@ -252,7 +254,7 @@ class Look:
         }
 
     def group(self, path: str) -> Steps[dict[str, Any] | None]:
-        """A service, which :meth:`add_members` completes."""
+        """Describe a service without its members, which :meth:`add_members` adds later."""
         if (listed := (yield from self.names(path))) is None:
             return None
         names, children = listed
@@ -280,7 +282,7 @@ class Look:
         return service
 
     def child(self, path: str, name: str) -> Steps[_Child | None]:
-        """None if it is missing or unreadable."""
+        """A child's name, value and stat, or None if it is missing or unreadable."""
         below, reader = join(path, name), self._node.reader
         stored = reader.get(below)
         if stored is not None and not reader.is_restricted:  # One lookup instead of three.
@@ -291,7 +293,7 @@ class Look:
         return found and (name, *found)
 
     def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | None]:
-        """The members of a service while it stays readable, and the work of each pause."""
+        """Yield the remaining members while the service stays readable, and None for each pause."""
         for name in names:
             yield from self._load(path)
             yield from self._load(join(path, name))
@@ -316,7 +318,7 @@ class Look:
 
 
 def entry_of(name: str, data: bytes, stat: Stat) -> dict[str, Any]:
-    """A contender or a member."""
+    """The JSON fields of a lock contender or a service member."""
     return {
         "name": name,
         "session": stat.ephemeral_owner,
@@ -344,7 +346,7 @@ async def require_recipe(caller: Caller, path: str, kind: Kind) -> None:
 
 
 async def _one(call: Call, kind: Kind) -> web.StreamResponse:
-    """One recipe."""
+    """Get the recipe at the request's path."""
     path = call.path
     async with call.caller() as caller:
         await require_recipe(caller, path, kind)
@@ -358,7 +360,7 @@ async def _one(call: Call, kind: Kind) -> web.StreamResponse:
     return answer({"revision": look.revision, **told})
 
 
-# --- taking part --------------------------------------------------------------------------------
+# --- joining and leaving ------------------------------------------------------------------------
 
 
 async def _acquire(call: Call, kind: str) -> web.StreamResponse:
@@ -378,7 +380,7 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
 
 
 async def _release(call: Call, kind: str) -> web.StreamResponse:
-    """Give up the hold, or leave the queue."""
+    """Release the lock or the leadership, or leave the queue."""
     async with call.caller() as caller:
         released = await LockQueue(
             caller, lambda _names: call.take_turn(), call.path, kind, b""

@@ -79,11 +79,11 @@ log = logging.getLogger(__name__)
 
 ZNODES_MAX: Final = 50_000
 BYTES_MAX: Final = 64 * MIB
-"""Of the changed znodes, which the server holds in memory for one request. A request keeps
-its slot in ``long_work`` for as long as it holds them."""
+"""Limits the changed znodes that one request holds in memory. The request keeps its slot in
+``long_work`` for as long as it holds them."""
 LISTED_MAX: Final = 1_000
 SHOWN_BYTES_MAX: Final = 4 * MIB
-"""A preview leaves out the values that follow."""
+"""A preview omits further values once their total size exceeds this."""
 _ACL_ENTRY_BYTES: Final = 200
 _ACTIONS: Final = ("delete", "replace", "change", "expire", "create", "advance", "skip")
 """The order of a preview. It may be cut short, so what loses data comes first."""
@@ -114,7 +114,7 @@ class _History:
     def __init__(self, call: Call, caller: Caller) -> None:
         self._call, self._caller = call, caller
         self._sizes: dict[str, int] = {}
-        """By path, because a znode that changed often is on many pages."""
+        """Sizes by path, so that a znode that appears on several pages counts once."""
         self._bytes = 0
 
     async def ask(self, request: rq.Admin) -> tuple[Any, ...]:
@@ -371,7 +371,7 @@ async def apply(call: Call) -> web.StreamResponse:
 
 
 def _validated(write: rq.Write) -> Any:
-    """The gateway trusts its requests to have passed a protocol's decoder."""
+    """Pass a write through the native decoder, because the gateway relies on its validation."""
     (payload,) = FrameSplitter().feed(encode_request(1, write, seq=1))
     return decode_request(unpacker_of(payload).unpack())[0]
 

@@ -49,7 +49,7 @@ _ID_DIGITS_MAX: Final = 20
 _EPHEMERAL_BYTES: Final = 10
 """An ephemeral's path counts as this many bytes of stored results."""
 STEP_BYTES: Final = _EPHEMERAL_BYTES * EPHEMERALS_LISTED_MAX
-"""Of ended sessions decoded between two pauses."""
+"""The bytes of ended sessions to decode before yielding to other work."""
 
 
 async def listed(call: Call) -> web.StreamResponse:
@@ -116,7 +116,7 @@ def _ended_briefly(found: dict[str, Any]) -> dict[str, Any]:
 
 
 async def explained(call: Call) -> web.StreamResponse:
-    """An open session with what it owns and watches, or why it ended and what went with it."""
+    """Get a session's ephemeral znodes, with its watches or the reason why it ended."""
     session = _session_of(call)
     await call.take_turn()
     row = call.node.sessions.get(session)
@@ -129,7 +129,7 @@ async def explained(call: Call) -> web.StreamResponse:
 
 
 def _session_of(call: Call) -> int:
-    """As a number or, with 0x, as the command line and the page write it."""
+    """Parse the URL's session id, which is decimal, or hexadecimal with a 0x prefix."""
     text = call.request.match_info["session"]
     if len(text) > _ID_DIGITS_MAX:
         raise BadArgumentsError(f"a session id must have at most {_ID_DIGITS_MAX} digits")
@@ -164,8 +164,7 @@ async def _watched(call: Call, conn: Connection | None) -> dict[str, Any]:
 
 
 def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[dict[str, Any]]:
-    """Changes of the leader during a session's life, as this node saw them: each one began every
-    session's timeout anew."""
+    """The leader changes that this server saw during a session. Each restarted its timeout."""
     return [
         asdict(it)
         for it in call.node.leader_history()
@@ -226,7 +225,7 @@ async def begin(call: Call) -> web.StreamResponse:
 
 
 async def keep_alive(call: Call) -> web.StreamResponse:
-    """The session's client is there; answered once the leader has counted that."""
+    """Renew the session, and respond once the leader has confirmed the heartbeat."""
     session = _own_session(call)
     async with call.caller() as caller:
         await caller.ask(rq.Ping())
@@ -239,7 +238,7 @@ async def keep_alive(call: Call) -> web.StreamResponse:
 
 
 async def end(call: Call) -> web.StreamResponse:
-    """Close the session; what it owns goes with it."""
+    """Close the session, which deletes its ephemeral znodes."""
     session = _own_session(call)
     async with call.caller() as caller:
         reply = await caller.write_one(rq.Close())

@@ -54,7 +54,7 @@ _OPERATION: Final = obj(
 
 
 async def commit(call: Call) -> web.StreamResponse:
-    """Do all of it or nothing."""
+    """Apply a transaction's operations atomically."""
     multi = await call.run(transaction_of(member(await call.json(), "operations", list)))
     reply, body = await perform(call, multi)
     await call.take_turn()
@@ -66,7 +66,7 @@ async def commit(call: Call) -> web.StreamResponse:
 
 
 async def check_fence(call: Call) -> web.StreamResponse:
-    """Whether a hold is still the one with this token and its session is open."""
+    """Check that a fencing token is still current and that its holder's session is open."""
     body = await call.json()
     path, token = member(body, "guard", str), member(body, "token", int)
     try:

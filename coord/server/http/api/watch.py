@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 
 WATCHES_MAX: Final = 128
 STREAM_S: Final = 3_600.0
-"""After so long a stream ends and its client resumes, with the rights that it has by then."""
+"""A stream ends after this time, so that its client is authorized again when it resumes."""
 PACE_S: Final = 0.05
-"""After a write, what happens meanwhile gathers for the next: a busy tree costs a watch twenty
-writes a second, not thousands."""
+"""The pause after each socket write. It batches events, so that a busy tree costs a watch about
+twenty writes a second instead of thousands."""
 RETRY_MS: Final = 1_000
 _HISTORY_MAX: Final = 2**64 - 1
 
@@ -51,7 +51,7 @@ Resume = tuple[int, int]
 
 
 class Wanted(NamedTuple):
-    """What is watched, and after what."""
+    """A watch's arguments, including the position from which it resumes."""
 
     path: str
     mode: StreamMode
@@ -59,12 +59,12 @@ class Wanted(NamedTuple):
     resume: Resume | None
 
     def request(self) -> rq.Watch:
-        """As the gateway takes it."""
+        """Build the watch request for the gateway."""
         return rq.Watch(self.path, int(self.mode), self.values, self.resume)
 
 
 async def watch(call: Call) -> web.StreamResponse:
-    """Tell what happens until the client goes or the node stops."""
+    """Stream changes until the client disconnects, the watch ends or STREAM_S has passed."""
     wanted = _wanted(call)
     services = call.services
     for gone in [it for it in services.feeds if it.is_abandoned()]:
@@ -156,7 +156,7 @@ async def _tell(
 
 
 class _Teller:
-    """Pushes of one stream as messages."""
+    """Encodes the pushes of one watch as server-sent events."""
 
     def __init__(self, wanted: Wanted, history: int) -> None:
         self._wanted = wanted
@@ -188,12 +188,12 @@ def _changes(revision: int, changes: tuple[Change, ...]) -> dict[str, Any]:
 
 @lru_cache(SHARED_MAX)
 def _shared_message(revision: int, changes: tuple[Change, ...], at: Resume | None) -> bytes:
-    """What many watches hear is made once."""
+    """Encode a change event, caching it because many watches may send the same one."""
     return _message("change", _changes(revision, changes), at)
 
 
 def _change(change: Change) -> dict[str, Any]:
-    """A value is there only if the stream was asked for values."""
+    """The JSON form of a change. It includes the value only if the watch asked for values."""
     told: dict[str, Any] = {
         "kind": KINDS[change.kind],
         "path": change.path,
@@ -206,7 +206,7 @@ def _change(change: Change) -> dict[str, Any]:
 
 
 def _message(event: str, data: dict[str, Any], at: Resume | None = None) -> bytes:
-    """``at``: history and revision up to which everything has been told."""
+    """Encode an event. Its id is ``at``: the history id and the last fully delivered revision."""
     return _head(event, at) + f"{dumps(data)}\n\n".encode()
 
 

@@ -50,12 +50,12 @@ _Fields = Mapping[str, Any]
 
 
 def checked(op: int, *arguments: Any) -> Any:
-    """A write as the native wire's decoder makes it. Raises RequestError."""
+    """Build a write request, validating it with the native decoder. Raises RequestError."""
     return decode_request([1, op, 1, 0, *arguments])[0]
 
 
 def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
-    """What follows the operation's number on the wire."""
+    """Convert a JSON body to the arguments of a create, in the native protocol's order."""
     mode = mode_of(body)
     acl = yield from acl_of(member(body, "acl", list, None))
     data = yield from value_of(body)
@@ -63,7 +63,7 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
 
 
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
-    """All operations or none. Raises RequestError."""
+    """Convert JSON operations to a validated transaction. Raises RequestError."""
     made = []
     # One operation too many is enough for the transaction to be refused.
     for number, entry in enumerate(entries[: TXN_OPERATIONS_MAX + 1], 1):
@@ -106,7 +106,7 @@ def _comparison(body: _Fields) -> Steps[tuple[str, str, Any]]:
 
 
 def result_fields(operation: rq.Operation | rq.Refuse, body: tuple[Any, ...]) -> dict[str, Any]:
-    """What a write's own part of a reply says: ``body`` as it would be alone."""
+    """The JSON result of one operation of a transaction, given its part of the reply."""
     if isinstance(operation, rq.Create):
         return {"path": body[0], "stat": stat_fields(body[1])}
     if isinstance(operation, rq.Set | rq.SetAcl):
@@ -115,7 +115,7 @@ def result_fields(operation: rq.Operation | rq.Refuse, body: tuple[Any, ...]) ->
 
 
 def guard_of(query: Parameters) -> rq.Guard | None:
-    """The hold under which a write is to be done, if it names one. Raises BadArgumentsError."""
+    """The fencing guard that the query specifies, if any. Raises BadArgumentsError."""
     path, token = query.text("guard"), query.number("token", 0)
     if not path and not token:
         return None
@@ -124,7 +124,10 @@ def guard_of(query: Parameters) -> rq.Guard | None:
 
 
 async def perform(call: Call, write: Any, guard: rq.Guard | None = None) -> tuple[Reply, Any]:
-    """(the reply, the body that ``write`` alone would have got). Raises CoordError."""
+    """Submit a write, in one transaction with ``guard`` if there is one.
+
+    Returns the reply and the write's own part of its body. Raises CoordError.
+    """
     is_ephemeral = isinstance(write, rq.Create) and write.mode in EPHEMERAL
     if is_ephemeral and call.asked.session is None:
         raise NoAuthError("an ephemeral znode requires a session: open one (POST /v1/sessions)")
@@ -140,8 +143,11 @@ async def perform(call: Call, write: Any, guard: rq.Guard | None = None) -> tupl
 
 
 async def _write(call: Call, write: rq.Write, seq: int | None) -> Reply:
-    """A gap may be what a node believes that has not heard yet that the session went on elsewhere:
-    attaching it again tells how far it is."""
+    """Submit a write, and retry once on a new connection after a sequence gap.
+
+    If the session has written through another server, this connection may expect an outdated
+    sequence number. Attaching the session again fetches the current one.
+    """
     async with call.caller() as caller:
         try:
             return await caller.write_one(write, seq)
@@ -152,6 +158,6 @@ async def _write(call: Call, write: rq.Write, seq: int | None) -> Reply:
 
 
 def _own_error(error: TransactionError) -> CoordError:
-    """What the guard or the write itself was refused with."""
+    """Extract the error of the failed operation, which is either the guard or the write."""
     failed = [code for code in error.results if code in BY_CODE]
     return from_code(failed[0], str(error)) if failed else error

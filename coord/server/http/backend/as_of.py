@@ -33,28 +33,31 @@ if TYPE_CHECKING:
     from coord.store.query.history import ChangeSummary, Former, JournalReader
 
 KEPT_MAX: Final = 4
-"""Revisions that are looked at by turns without starting over."""
+"""The most past revisions that are cached at a time."""
 KEPT_S: Final = 30.0
-"""Since somebody looked last."""
+"""A cached revision is dropped after it has been unused for this long."""
 PATHS_MAX: Final = 200_000
-"""Nodes changed since a revision; with more it is too far back to be shown. Also what all that are
-kept may come to: a node takes some 300 bytes."""
+"""A revision is refused if more znodes than this have changed since. The same limit applies to all
+cached revisions together, because each znode takes about 300 bytes."""
 SCANNED_AT_ONCE: Final = 500
-"""Changes of history looked at before others have a turn: about 3 ms."""
+"""The changes to scan before yielding to other work, which takes about 3 ms."""
 SCANNED_WORK: Final = 2 * MIB
 """The same in the units of ``JournalReader.work``."""
 PAGE_CHANGES: Final = 20
-"""What reading a page of history counts, even if it has no changes."""
+"""Reading a page of history counts as this many changes, even if the page is empty."""
 NAMES_AT_ONCE: Final = 1_000
 SORTED_AT_ONCE: Final = 10_000
-"""Names of deleted children."""
+"""The names of deleted children to sort in one step."""
 _LOADS_MAX: Final = 2
-"""For the former and the latest ACL of a znode."""
+"""A read loads at most two ACLs in steps: the znode's former one and its latest one."""
 
 
 class Then(NamedTuple):
-    """What a path was. ``changed``: the first revision after that which changed it; until then
-    ``created`` children had been created. ``stat``: just before ``changed``."""
+    """A znode's state just before its first change after the requested revision.
+
+    ``changed`` is the revision of that change. ``stat`` is None if the znode did not exist.
+    ``created`` counts the children created between the requested revision and the change.
+    """
 
     changed: int
     stat: bytes | None
@@ -69,7 +72,11 @@ class Names(NamedTuple):
 
 
 class Past:
-    """One revision. ``caught_up`` first, and then look without letting others run."""
+    """A view of the tree at one past revision.
+
+    The view is derived from the current tree, so it is valid only from ``caught_up`` until the
+    caller next yields to the event loop.
+    """
 
     def __init__(self, node: NodeAccess, revision: int) -> None:
         self.revision = revision
@@ -79,7 +86,7 @@ class Past:
         self._rest: Iterator[ChangeSummary] = iter(())
         """The changes up to ``_seen`` that are not noted yet."""
         self._journal = node.reader.journal()
-        """That of the current slice."""
+        """The journal reader of the current time slice."""
         self._is_trimmed = False
         """History was trimmed before all of ``_rest`` was read."""
         self._then: dict[str, Then] = {}
@@ -93,18 +100,18 @@ class Past:
 
     @property
     def size(self) -> int:
-        """How many nodes have changed since, as far as is known."""
+        """The number of changed znodes found so far."""
         return len(self._then)
 
     async def caught_up(self) -> None:
-        """Know of every change that the node has applied. Raises CompactedError, LimitError."""
+        """Scan the history up to the applied revision. Raises CompactedError, LimitError."""
         async with self._scanning:
             while self._scan():
                 self.used_s = monotonic()
                 await take_turn(self._node.scheduler)
 
     def _scan(self) -> bool:
-        """One slice; whether there is more."""
+        """Scan for one time slice, and return whether changes may remain."""
         if self._is_trimmed:
             raise CompactedError(f"history no longer goes back to revision {self.revision}")
         room, self._journal = SCANNED_AT_ONCE, self._new_journal()
@@ -151,8 +158,11 @@ class Past:
             self._created[parent] += 1
 
     def stat(self, path: str) -> bytes | None:
-        """Packed Stat; None: it did not exist. ``pzxid`` is exact if no child has come or gone
-        since, else the revision looked at: the last before it is not known."""
+        """The znode's packed Stat at this revision, or None if it did not exist.
+
+        If children have been created or deleted since, the true ``pzxid`` may be unknown, and this
+        view's revision is reported instead.
+        """
         then = self._then.get(path)
         today = self._node.reader.stat(path)
         packed = today if then is None else then.stat
@@ -222,7 +232,7 @@ class Past:
         return found[0], stat
 
     async def children(self, path: str, after: str, limit: int) -> Names:
-        """A page of the names behind ``after``, in byte order. Raises CompactedError."""
+        """A page of the child names that follow ``after`` in byte order. Raises CompactedError."""
         names: list[str] = []
         while True:
             await self.caught_up()
@@ -238,8 +248,11 @@ class Past:
     def _names_then(
         self, path: str, today: list[str], after: str, last: str | None, count: int
     ) -> Generator[None, None, list[str]]:
-        """The first ``count`` names behind ``after`` and up to ``last``, of which ``today`` are
-        there now. Only the first step reads what later changes affect."""
+        """The first ``count`` former child names that follow ``after``, up to ``last``.
+
+        ``today`` lists the current children in that range. Only the first step reads state that
+        later writes can change.
+        """
         made, gone = self._made.get(path, set()), list(self._gone.get(path, ()))
         names = [name for name in today if name not in made]
         for at in range(0, len(gone) or 1, SORTED_AT_ONCE):
@@ -260,14 +273,14 @@ def _may_read(path: str, who: tuple[Identity, ...], packed: bytes, *, can_load: 
 
 
 class Pasts:
-    """The revisions that were asked for last."""
+    """A cache of the most recently requested past revisions."""
 
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
         self._kept: dict[int, Past] = {}
 
     async def at(self, revision: int) -> Past:
-        """Ready to be looked at until the caller lets others run. Raises CoordError."""
+        """The view of a revision, valid until the caller next yields. Raises CoordError."""
         if not 0 < revision <= self._node.reader.revision:
             raise BadArgumentsError(f"revision must be from 1 to {self._node.reader.revision}")
         past = self._kept.pop(revision, None) or Past(self._node, revision)
@@ -285,12 +298,12 @@ class Pasts:
         return past
 
     async def keep_up(self) -> None:
-        """Let go of what nobody looks at any more, for as long as the HTTP server runs."""
+        """Evict unused revisions periodically, for as long as the HTTP server runs."""
         while True:
             await asyncio.sleep(KEPT_S / 2)
             self.tick()
 
     def tick(self) -> None:
-        """Once."""
+        """Evict the revisions that have been unused for KEPT_S."""
         end_s = monotonic() - KEPT_S
         self._kept = {at: past for at, past in self._kept.items() if past.used_s > end_s}

@@ -54,8 +54,11 @@ _decode_push: Final = lru_cache(SHARED_MAX)(decode_message)
 
 
 def _decoded(payload: bytes, acl_reads: set[int]) -> Incoming:
-    """What many watches hear at the same time is decoded once: their frames are equal, because
-    every watch is its caller's first stream."""
+    """Decode a frame, caching small pushes.
+
+    Each HTTP watch is the first stream of its own connection, so watches have the same id and
+    receive identical frames for the same change.
+    """
     if payload[1:2] == _PUSHED and len(payload) <= SHARED_BYTES_MAX:
         return _decode_push(payload)
     if acl_reads and len(payload) > LAZY_ACL_BYTES:
@@ -94,10 +97,10 @@ class _ClosedLink:
 
 
 class Caller:
-    """One connection. Its session is opened by the first request that needs one.
+    """An in-process connection, whose session is opened by the first request that needs one.
 
-    One write is under way at a time, so the number of the next is always the one that the gateway
-    expects. A caller whose link has ended (``is_open`` is False) is not used again.
+    Only one write is in flight at a time, so the next sequence number is always the one that the
+    gateway expects. A caller cannot be reused once ``is_open`` is False.
     """
 
     is_http = True
@@ -120,16 +123,16 @@ class Caller:
         self._lease = lease
         self._answers: dict[int, asyncio.Future[Reply]] = {}
         self._acl_reads: set[int] = set()
-        """The xids of the getACLs among them."""
+        """The xids of the pending getACL requests."""
         self._xid = 0
         self.identities = identities
         self._ended: CoordError | None = None
         self._attaching: asyncio.Task[None] | None = None
         self._writing = asyncio.Lock()
         self._listeners: dict[int, Callable[[Push], None]] = {}
-        """By watch id, the xid of the request that opened the stream."""
+        """Listeners by watch id, which is the xid of the request that opened the stream."""
         self.on_end: Callable[[CoordError], None] | None = None
-        """Told once, when the link ends."""
+        """Called once, when the connection ends."""
         self.used_s = 0.0
         """When a request last asked for this caller, on the loop's clock."""
         self.standing = asyncio.Lock()
@@ -142,7 +145,7 @@ class Caller:
     # --- ClientLink -----------------------------------------------------------------------------
 
     def write(self, data: bytes) -> None:
-        """Frames from the gateway, which is not called back from within."""
+        """Dispatch frames from the gateway. This must not call back into the gateway."""
         for payload in self._frames.feed(data):
             message = _decoded(payload, self._acl_reads)
             if isinstance(message, Reply):
@@ -157,14 +160,14 @@ class Caller:
                     listener(message)
 
     def close(self) -> None:
-        """The gateway ends the connection."""
+        """Fail all pending requests. The gateway calls this when it ends the connection."""
         self.conn.release_link(_ClosedLink())
         self._ended = self._ended or ConnectionLostError("the server closed the connection")
         answers, self._answers = self._answers, {}
         for answer in answers.values():
             if not answer.done():
                 answer.set_exception(ConnectionLostError(str(self._ended)))
-                answer.exception()  # Nobody may be waiting any more.
+                answer.exception()  # Keeps asyncio from logging it if no task is waiting.
         if self.on_end is not None:
             on_end, self.on_end = self.on_end, None
             on_end(self._ended)
@@ -184,11 +187,11 @@ class Caller:
 
     @property
     def secret(self) -> bytes:
-        """What lets its session be attached elsewhere."""
+        """The secret that is needed to attach the session on another connection."""
         return self._lease[1]
 
     async def ask(self, request: rq.Request) -> Reply:
-        """Send what is no write, and wait for the answer. Raises CoordError."""
+        """Send a request other than a write, and wait for its reply. Raises CoordError."""
         if getattr(request, "level", None) != ReadLevel.STALE and not isinstance(request, rq.Admin):
             await self.attached()
         try:
@@ -200,8 +203,11 @@ class Caller:
     async def listen(
         self, request: rq.Watch, listener: Callable[[Push], None]
     ) -> tuple[int, Reply]:
-        """(watch id, reply) of an open stream; ``listener`` hears it until ``unlisten`` or the end
-        of the link. It must not call the gateway. Raises CoordError."""
+        """Open a watch stream, and return its id and the reply. Raises CoordError.
+
+        ``listener`` receives each push until ``unlisten`` or the end of the connection. It must not
+        call the gateway, except through ``set_congested(True)``.
+        """
         await self.attached()
         watch_id = self._xid + 1
         self._listeners[watch_id] = listener
@@ -212,14 +218,17 @@ class Caller:
             raise
 
     async def unlisten(self, watch_id: int) -> None:
-        """Close a stream; one that has ended by itself is no error."""
+        """Close a watch stream, ignoring errors because it may have ended already."""
         self._listeners.pop(watch_id, None)
         with contextlib.suppress(CoordError):
             await self.ask(rq.Unwatch(watch_id))
 
     async def write_one(self, request: rq.Write | rq.Close, seq: int | None = None) -> Reply:
-        """Send a write in its turn. ``seq``: its number in the session, from a client that numbers
-        its writes. Raises CoordError; one that is not ``definite`` leaves open what happened."""
+        """Send a write once earlier ones have finished, and wait for its reply.
+
+        ``seq`` is the sequence number, if the client supplied one. Raises CoordError; unless the
+        error is ``definite``, the write may still have been applied.
+        """
         await self.attached()
         async with self._writing:
             number = self.conn.next_seq if seq is None else seq
@@ -230,13 +239,13 @@ class Caller:
                 raise
 
     def heartbeat(self) -> None:
-        """A heartbeat that nobody waits for."""
+        """Send a heartbeat without waiting for the reply."""
         if self.conn.phase is Phase.ATTACHED:
             self._xid += 1
             self._gateway.receive(self.conn, [(self._xid, rq.Ping(), 0, 0)])
 
     def end_session(self) -> None:
-        """Close the session, and with it the connection; nobody waits for that."""
+        """Close the session and the connection without waiting for the reply."""
         if self.conn.phase is Phase.ATTACHED:
             seq = self.conn.next_seq
             self._xid += 1
@@ -256,8 +265,10 @@ class Caller:
         self._gateway.close(self.conn)
 
     async def attached(self) -> None:
-        """Have a session, opening or attaching it the first time. Raises CoordError; NotReadyError
-        at once where everything would only wait for a quorum."""
+        """Open or attach the session if that has not been done yet.
+
+        Raises CoordError. Without a quorum, it raises NotReadyError instead of waiting.
+        """
         if self._gateway.is_cut_off:
             raise NotReadyError(
                 "this server has no quorum: read with level=stale, or try another server"
@@ -272,7 +283,7 @@ class Caller:
     def _attach_over(self, task: asyncio.Task[None]) -> None:
         self._attaching = None
         if not task.cancelled():
-            task.exception()  # Those who wait for it are told; perhaps nobody does any more.
+            task.exception()  # Keeps asyncio from logging it if no task is waiting.
 
     async def _attach(self) -> None:
         session, secret = self._lease

@@ -38,19 +38,19 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 LOOK_AGAIN_S: Final = 1.0
-"""While waiting, the session is kept alive and the queue looked at this often at least."""
+"""A waiting request sends a heartbeat and checks the queue at least this often."""
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 
 
 class Grant(NamedTuple):
-    """Held: writes under ``guard`` and ``token`` are fenced."""
+    """An acquired lock, with the guard path and token that fence its holder's writes."""
 
     guard: str
     token: int
 
 
 class QueuePosition(NamedTuple):
-    """Not held yet. ``before``: how many wait in front; ``behind``: the node to wait for."""
+    """A waiter's position. ``before`` counts those ahead, and ``behind`` is the znode to watch."""
 
     name: str
     before: int
@@ -99,8 +99,11 @@ class LockQueue:
         self._record = join(path, HOLDER)
 
     async def acquire(self, wait_s: float, is_gone: Callable[[], bool]) -> Grant | QueuePosition:
-        """The grant, or after ``wait_s`` the position, which is kept. ``is_gone``: the caller has
-        hung up, and keeps its session alive by itself or not at all. Raises CoordError."""
+        """Wait up to ``wait_s`` for the lock, and return the grant or the position in the queue.
+
+        The session stays queued. The wait also ends when ``is_gone`` reports a disconnect, so that
+        its heartbeats do not keep an abandoned session alive. Raises CoordError.
+        """
         deadline = asyncio.get_running_loop().time() + wait_s
         await self._claim()
         while True:
@@ -156,7 +159,7 @@ class LockQueue:
         return not Stat.unpack(packed).ephemeral_owner
 
     async def _own(self) -> list[str]:
-        """Names of what this session owns here."""
+        """The names of this session's ephemeral znodes directly under the recipe's path."""
         reply = await self._caller.ask(rq.Ephemerals(join(self._path, "")))
         return [name_of(path) for path in reply.body[0] if parent_of(path) == self._path]
 
@@ -165,7 +168,7 @@ class LockQueue:
         return Grant(self._record, Stat.unpack(packed).mzxid)
 
     async def _wait_gone(self, name: str, wait_s: float) -> None:
-        """Until something happens to a node of the queue, or for a while."""
+        """Wait up to ``wait_s`` for a znode in the queue to change or be deleted."""
         path, changed = join(self._path, name), asyncio.Event()
         self._caller.heartbeat()
         watch = rq.Watch(path, int(StreamMode.PERSISTENT), False, None)
@@ -181,7 +184,8 @@ class LockQueue:
             await self._caller.unlisten(watch_id)
 
     async def leave(self) -> bool:
-        """Give up the hold or leave the queue; whether it was held. Raises CoordError."""
+        """Release the lock or leave the queue, and return whether it was held. Raises
+        CoordError."""
         async with self._caller.standing:
             return await self._leave()
 

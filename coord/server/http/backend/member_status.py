@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 ANSWER_S: Final = 1.0
 FRESH_S: Final = 0.5
-"""Who asks again within this time gets the same answers."""
+"""How long the collected statuses are cached."""
 
 
 class Gathering:
-    """The newest answers, asked for once for all who want them at the same time."""
+    """Caches the members' statuses, so that concurrent requests share one round of queries."""
 
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
@@ -27,7 +27,7 @@ class Gathering:
         self._asking = asyncio.Lock()
 
     async def statuses(self, caller: Caller) -> dict[int, dict[str, Any]]:
-        """``NodeStatus.as_dict`` of every member that answered, by id; this one's is its own."""
+        """``NodeStatus.as_dict`` of this server and of each member that responded, by id."""
         loop = asyncio.get_running_loop()
         async with self._asking:
             if loop.time() >= self._found_s + FRESH_S:

@@ -15,12 +15,14 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 PARENTS_MAX: Final = 100
-"""That one request makes."""
+"""The most missing ancestors that one request may create."""
 
 
 async def create_with_parents(caller: Caller, create: Create) -> Reply:
-    """The reply to ``create``. Parents that were made stay, whatever becomes of it. Raises
-    CoordError."""
+    """Create a znode and its missing ancestors, and return the reply to ``create``.
+
+    The new ancestors remain even if ``create`` fails. Raises CoordError.
+    """
     try:
         return await caller.write_one(create)
     except NoNodeError:
@@ -38,7 +40,7 @@ async def create_with_parents(caller: Caller, create: Create) -> Reply:
 
 
 async def _made(caller: Caller, path: str) -> bool:
-    """Create it, unless it is there; False if its parent is not."""
+    """Create the znode unless it exists. Returns False if its parent is missing."""
     try:
         await caller.write_one(_plain(path))
     except NodeExistsError:

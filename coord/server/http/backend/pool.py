@@ -30,7 +30,7 @@ CALLERS_MAX: Final = 1_000
 LEASES_MAX: Final = 10_000
 """Sessions opened over HTTP that are attached to this node."""
 IDLE_S: Final = 30.0
-"""A shared caller that nobody has used for so long gives its session back."""
+"""A shared caller's session is closed after it has been unused for this long."""
 UPKEEP_S: Final = 1.0
 HEARTBEAT_S: Final = SESSION_TIMEOUT_MS / 1_000 / 4
 CLIENT: Final = "http"
@@ -39,10 +39,10 @@ _Key = tuple[str, "tuple[Identity, ...]"]
 
 
 class Callers:
-    """All callers of one node's HTTP server.
+    """The pool of one HTTP server's in-process connections.
 
-    Invariant: every caller in ``_shared`` and ``_leases`` was open when it was last looked at; one
-    that has ended is replaced by the next request.
+    A lease is a session that an HTTP client opens and renews itself. Other requests share a session
+    per host and user. A caller whose connection has ended is replaced by the next request.
     """
 
     def __init__(self, node: NodeAccess) -> None:
@@ -53,11 +53,11 @@ class Callers:
         """Callers of one request each (watches), kept alive here."""
         self._heartbeat_s = 0.0
 
-    # --- choosing one ---------------------------------------------------------------------------
+    # --- choosing a caller ----------------------------------------------------------------------
 
     @asynccontextmanager
     async def acting_for(self, asked: Asked) -> AsyncIterator[Caller]:
-        """The caller of a request while it lasts. Raises CoordError."""
+        """Provide the request's shared or leased caller for the block. Raises CoordError."""
         caller = self._shared_by(asked) if asked.session is None else await self._leased(asked)
         caller.users += 1
         caller.used_s = _now_s()
@@ -118,7 +118,7 @@ class Callers:
         return caller
 
     async def new_lease(self, asked: Asked, client: str, timeout_ms: int) -> Caller:
-        """A session that lives as long as its client says so. Raises CoordError."""
+        """Open a session that its HTTP client must keep alive. Raises CoordError."""
         caller = self._open_lease(asked, client, timeout_ms, (NO_SESSION, b""))
         try:
             await caller.attached()
@@ -136,7 +136,7 @@ class Callers:
         return self._open(asked, client, timeout_ms, lease)
 
     def _keep_lease(self, session: int, caller: Caller) -> None:
-        """Found by its id from now on, until its connection ends."""
+        """Register a caller under its session id until its connection ends."""
         self._leases[session] = caller
         caller.on_end = lambda _error: self._forget(session, caller)
 
@@ -164,7 +164,7 @@ class Callers:
         )
 
     def shared(self) -> Iterable[Caller]:
-        """Those that requests share."""
+        """The callers that are shared by requests without a session of their own."""
         return self._shared.values()
 
     # --- upkeep ---------------------------------------------------------------------------------
@@ -176,7 +176,7 @@ class Callers:
             self.tick()
 
     def tick(self) -> None:
-        """One look at all callers."""
+        """Remove closed and idle shared callers, and send the heartbeats that are due."""
         now_s = _now_s()
         for key, caller in list(self._shared.items()):
             if not caller.is_open:
@@ -190,14 +190,15 @@ class Callers:
                 caller.heartbeat()
 
     def _make_room(self) -> None:
-        """Give back the caller that has been idle longest."""
+        """Close the shared caller that has been idle longest. Raises LimitError if none is idle."""
         idle = [(it.used_s, key) for key, it in self._shared.items() if not it.users]
         if not idle:
             raise LimitError(f"too many active HTTP clients on this server (limit {CALLERS_MAX})")
         _give_up(self._shared.pop(min(idle)[1]))
 
     def close(self) -> None:
-        """The HTTP server stops: shared sessions end at once, leases are left to their owners."""
+        """Close the pool's own sessions. Leases are only detached, so that clients can move
+        them."""
         for caller in (*self._shared.values(), *self._own):
             _give_up(caller)
         for caller in list(self._leases.values()):
@@ -207,7 +208,7 @@ class Callers:
 
 
 def _give_up(caller: Caller) -> None:
-    """End its session without waiting for that."""
+    """Close the caller's session without waiting for the reply."""
     if caller.is_open:
         caller.end_session()
 

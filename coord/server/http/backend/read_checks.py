@@ -1,4 +1,7 @@
-"""Decides on long ACLs and deleted znodes ahead of a step that checks more than are cached."""
+"""Precomputes read permissions for znodes that have long ACLs or were deleted.
+
+A later step can then check more of them than the reader's caches hold, without blocking.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class ReadChecks:
         self._made: dict[tuple[str, Who], tuple[_Version, bool]] = {}
 
     def prepare(self, path: str, who: Who) -> Generator[None, None, None]:
-        """The pauses after which ``may_read`` is quick."""
+        """Do the slow part of a permission check in steps, so that ``may_read`` is quick."""
         if self._known(path, who) is not None:
             return
         yield from self._node.reader.find_last_acl(path)

@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Push
 
 PENDING_BYTES_MAX: Final = 8 * MIB
-"""Told to a client that does not read; past it the stream ends, and the client may resume."""
+"""The stream ends if more than this is buffered for a slow client, which can then resume."""
 CONGESTED_BYTES: Final = 2 * MIB
 """Above this the gateway is asked to wait, as for a full socket."""
 QUIET_S: Final = 10.0
-"""A stream says something at least this often."""
+"""An idle stream sends a keep-alive comment this often."""
 _CHANGE_BYTES: Final = 500
-"""About what a change takes beside its path and values."""
+"""The approximate size of a change, excluding its path and value."""
 
 
 class Feed:
-    """What one stream has still to tell. ``end`` may come at any time and is told last."""
+    """The undelivered pushes of one watch stream, followed by the error that ended it, if any."""
 
     def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
         self.is_abandoned = is_abandoned
@@ -40,7 +40,7 @@ class Feed:
         self._ended: CoordError | None = None
 
     def push(self, push: Push) -> None:
-        """Something happened."""
+        """Buffer a push. If the buffer overflows, discard its contents and end the stream."""
         size = _bytes_of(push)
         # The push that fills the buffer is accepted whatever its size: it cannot be divided.
         self._bytes += size if self._bytes > CONGESTED_BYTES else min(size, CONGESTED_BYTES + 1)
@@ -54,21 +54,22 @@ class Feed:
             self._news.set()
 
     def end(self, error: CoordError) -> None:
-        """Nothing follows."""
+        """End the stream. ``next`` raises the first such error once the buffer is empty."""
         self._ended = self._ended or error
         self._news.set()
 
     def close(self) -> None:
-        """Nobody reads any more. The connection must not stay paused: its session has to end."""
+        """Unpause the connection after the response has ended, so that its session can be
+        closed."""
         on_congested, self.on_congested = self.on_congested, lambda _is_congested: None
         on_congested(False)
         if self._ended is not None:
             self._ended.__traceback__ = None  # Its frames refer back to this object.
 
     async def next(self) -> list[Push]:
-        """What has happened since the last call; [] after a while without anything.
+        """Wait for pushes and return them all, or return an empty list after QUIET_S.
 
-        Raises the CoordError that ended it.
+        Raises the CoordError that ended the stream.
         """
         try:
             async with asyncio.timeout(QUIET_S):

@@ -64,7 +64,7 @@ _WORDS: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
 
 def problem(status: int, detail: str, **more: Any) -> web.Response:
-    """``detail`` says what happened and what to do. ``more``: members of the problem's own."""
+    """Build an error response. ``detail`` is its message, and ``more`` adds extension members."""
     phrase = HTTPStatus(status).phrase
     body = {"type": "about:blank", "title": phrase, "status": status, "detail": detail, **more}
     return web.Response(
@@ -73,7 +73,7 @@ def problem(status: int, detail: str, **more: Any) -> web.Response:
 
 
 def of_exception(error: web.HTTPException, method: str, path: str) -> web.Response:
-    """What aiohttp itself refuses: unknown paths, methods that a path does not have."""
+    """Convert an aiohttp error, such as an unknown route or method, to problem details."""
     if error.status == HTTPStatus.NOT_FOUND:
         return problem(error.status, f"no such endpoint: {path}")
     if isinstance(error, web.HTTPMethodNotAllowed):
@@ -87,12 +87,12 @@ def of_exception(error: web.HTTPException, method: str, path: str) -> web.Respon
 
 
 def word_of(kind: type[CoordError]) -> str:
-    """``NoNodeError`` is "no-node"."""
+    """The API's code for an error class, such as "no-node" for ``NoNodeError``."""
     return _WORDS.sub("-", kind.__name__.removesuffix("Error")).lower()
 
 
 def word_of_code(code: int) -> str:
-    """What became of one operation of a transaction."""
+    """The API's result code for one operation of a failed transaction."""
     kind = BY_CODE.get(code)
     if kind is not None:
         return word_of(kind)
@@ -100,7 +100,7 @@ def word_of_code(code: int) -> str:
 
 
 def refusal(error: CoordError) -> web.Response:
-    """Status, ``code`` and whether the operation certainly did not happen."""
+    """Build the response for an error. ``definite`` means that the operation had no effect."""
     known = (_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
     status = next(known, HTTPStatus.INTERNAL_SERVER_ERROR)
     more: dict[str, Any] = {"code": word_of(type(error)), "definite": error.definite}
@@ -108,7 +108,7 @@ def refusal(error: CoordError) -> web.Response:
         more["results"] = [{"code": word_of_code(code)} for code in error.results]
     answer = problem(status, describe(error) or word_of(type(error)), **more)
     if status is HTTPStatus.UNAUTHORIZED:
-        # What RFC 9110 asks for. Of "Basic" browsers would make a dialog of their own.
+        # RFC 9110 requires a challenge. "Basic" would make browsers show their own login dialog.
         answer.headers["WWW-Authenticate"] = 'Coord realm="coord"'
     if status in _LATER:
         answer.headers["Retry-After"] = str(RETRY_AFTER_S)

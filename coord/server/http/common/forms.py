@@ -36,7 +36,7 @@ ENTRIES_AT_ONCE: Final = 200
 
 
 def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Base64]:
-    """Text where the bytes are text, else base64."""
+    """The JSON fields of a value: text if it is valid UTF-8, otherwise or on request base64."""
     if not as_base64:
         try:
             return {"value": data.decode(), "encoding": "utf-8"}
@@ -46,7 +46,7 @@ def value_fields(data: bytes, *, as_base64: bool = False) -> dict[str, str | Bas
 
 
 def value_of(body: Mapping[str, Any], name: str = "value") -> Steps[bytes]:
-    """The inverse; no value is an empty one. Raises BadArgumentsError."""
+    """Decode the value in a JSON body. A missing value is empty. Raises BadArgumentsError."""
     text = member(body, name, str, "")
     match member(body, "encoding", str, "utf-8"):
         case "utf-8":
@@ -80,7 +80,7 @@ def _utf8(text: str) -> bytes:
 
 
 def stat_fields(packed: bytes) -> dict[str, int]:
-    """A stat in words."""
+    """Convert a packed Stat to JSON fields."""
     stat = Stat.unpack(packed)
     return {
         "created_revision": stat.czxid,
@@ -98,7 +98,7 @@ def stat_fields(packed: bytes) -> dict[str, int]:
 
 
 def stat_or_none(packed: bytes | None) -> dict[str, int] | None:
-    """Of a node that may not exist."""
+    """Like ``stat_fields``, but return None if there is no Stat."""
     return None if packed is None else stat_fields(packed)
 
 

@@ -23,21 +23,20 @@ HEADERS: Final = {
     "Cache-Control": "no-store",
     "X-Accel-Buffering": "no",  # Otherwise nginx holds back the events of a stream.
 }
-"""No foreign scripts, no frames, no guessing of types, no copies left behind."""
+"""Default headers that forbid third-party scripts, framing, MIME sniffing and caching."""
 
 NOT_FOR_OTHERS: Final = ("/v1/", "/page/feed")
-"""What pages of other sites have no business with."""
+"""The path prefixes for which cross-site requests are refused."""
 _SAFE: Final = frozenset({"GET", "HEAD"})
 
 log = logging.getLogger(__name__)
 
 
 def names_this_node(host: str, names: Collection[str]) -> bool:
-    """Whether a Host header may mean this node: an IP address, localhost, or one of ``names``.
+    """Whether a Host header is an IP address, localhost, or one of ``names``.
 
-    A page elsewhere can point a name of its own at a loopback address (DNS rebinding) and have the
-    browser talk to this node as if they were one site; it cannot make the browser say another
-    name.
+    This prevents DNS rebinding, in which another site points its own domain at this server to pass
+    the browser's same-origin check. The Host header then still carries that domain.
     """
     name = host.rpartition(":")[0] if _has_port(host) else host
     name = name.strip("[]").lower()
@@ -56,9 +55,10 @@ def _has_port(host: str) -> bool:
 
 
 def why_foreign(request: web.Request) -> str | None:
-    """Why a browser should not have sent this: it was another site's idea. None: it was not.
+    """The reason to refuse a request as cross-site, or None if it is allowed.
 
-    Browsers say so (Fetch Metadata, and Origin with every change); other programs say nothing.
+    Browsers identify such requests with Sec-Fetch-Site and, for writes, Origin. Other clients send
+    neither header and are allowed.
     """
     site = request.headers.get("Sec-Fetch-Site", "none")
     if site == "same-origin":
@@ -77,7 +77,7 @@ def why_foreign(request: web.Request) -> str | None:
 
 
 def make_guard(names: Collection[str]) -> Middleware:
-    """Refuses foreign hosts and foreign pages, and turns errors into problems."""
+    """Middleware that refuses unknown hosts and cross-site requests, and formats exceptions."""
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -87,7 +87,7 @@ def make_guard(names: Collection[str]) -> Middleware:
 
 
 async def put_headers(_: web.Request, answer: web.StreamResponse) -> None:
-    """Before anything of an answer leaves; what it says itself stays."""
+    """Add the default headers that a response has not set itself."""
     for name, value in HEADERS.items():
         answer.headers.setdefault(name, value)
 

@@ -73,7 +73,7 @@ def chunks_of(value: Any) -> Iterator[bytes]:
 
 
 def _pieces(value: Any) -> Iterator[tuple[str, int]]:
-    """(text, weight)."""
+    """Yield the JSON text in pieces, each with its weight."""
     room = room_after(value, CHUNK_WEIGHT)
     if room >= 0:
         yield dumps(value), CHUNK_WEIGHT - room

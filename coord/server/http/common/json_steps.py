@@ -17,7 +17,8 @@ WINDOW_CHARS: Final = 16 * KIB
 ITEMS_MAX: Final = 100_000
 """Items of long arrays and objects. No valid request has room for that many."""
 DEPTH_MAX: Final = 8
-"""Long arrays and objects within one another. Each level decodes a window in vain."""
+"""The nesting limit for long arrays and objects. Each level wastes one attempt to decode a
+window."""
 
 _decode: Final = json.JSONDecoder().raw_decode
 _SPACE: Final = re.compile(r"[ \t\n\r]*")

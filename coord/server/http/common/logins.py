@@ -20,7 +20,7 @@ from coord.node.ports import Clock
 COOKIE: Final = "coord_login"
 CSRF: Final = "Coord-Csrf"
 LOGINS_MAX: Final = 1_000
-"""One more forgets the oldest."""
+"""At this limit, a new login evicts the oldest one."""
 LOGIN_S: Final = 8 * 3_600
 _TOKEN_BYTES: Final = 32
 _SAFE: Final = frozenset({"GET", "HEAD"})
@@ -36,17 +36,17 @@ def cookie_path(request: web.Request) -> str:
 
 
 class Login(NamedTuple):
-    """A user who is signed in. ``csrf``: what its page must send with every change."""
+    """A signed-in user. ``csrf`` is the token that the web UI must send with every write."""
 
     identities: tuple[Identity, ...]
     csrf: str
     expires_ms: int
-    """The time of day that the page shows. ``deadline_ms``, on the monotonic clock, decides."""
+    """The expiry in Unix time, for display. The monotonic ``deadline_ms`` is what is enforced."""
     deadline_ms: int
 
 
 class Logins:
-    """By the token in the cookie, oldest first."""
+    """The current logins by cookie token, oldest first."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Logins:
         self._by_token: dict[str, Login] = {}
 
     def begin(self, identities: tuple[Identity, ...]) -> tuple[str, Login]:
-        """(token, login) of a user who has proven ``identities``."""
+        """Record a login for proven identities, and return its cookie token and the login."""
         while len(self._by_token) >= LOGINS_MAX:
             del self._by_token[next(iter(self._by_token))]
         token = secrets.token_urlsafe(_TOKEN_BYTES)
@@ -68,16 +68,17 @@ class Logins:
         return token, login
 
     def end(self, request: web.Request) -> None:
-        """Forget whoever the cookie names; perhaps that has happened already. Raises
-        AuthFailedError if the request does not prove that our own page made it."""
+        """End the cookie's login, if any. Raises AuthFailedError if the CSRF token is wrong."""
         login = self._known(request)
         if login is not None:
             _require_own_page(request, login)
             del self._by_token[self._token(request)]
 
     def of(self, request: web.Request) -> Login | None:
-        """Who sends this. Raises AuthFailedError for a change whose cookie is no longer known or
-        that does not prove that our own page made it."""
+        """The login of the request's cookie, or None.
+
+        Raises AuthFailedError for a write with an unknown cookie or a wrong CSRF token.
+        """
         login = self._known(request)
         if request.method in _SAFE or COOKIE not in request.cookies:
             return login

@@ -50,7 +50,7 @@ class _Gate:
 
 
 class PacedHandler(web.RequestHandler):
-    """A read that finds no time waits for its turn."""
+    """A request handler that defers parsing when the scheduler's time slice is used up."""
 
     __slots__ = ("_gate", "_scheduler")
     _gate: _Gate
@@ -65,7 +65,7 @@ class PacedHandler(web.RequestHandler):
         super().connection_made(cast("asyncio.Transport", self._gate))
 
     def data_received(self, data: bytes) -> None:
-        """Without data, this is aiohttp continuing to parse after a pause of its own."""
+        """Parse or defer input. aiohttp passes empty data to resume parsing after its own pause."""
         gate = self._gate
         if data and gate.held:
             gate.hold(data)

@@ -25,7 +25,7 @@ _DIGITS_MAX: Final = 20
 
 
 class Asked(NamedTuple):
-    """Who asks. ``address``: "host:port". ``session``: the id and secret it acts in, if any."""
+    """A request's sender: its "host:port", its identities, and any session id and secret."""
 
     address: str
     identities: tuple[Identity, ...]
@@ -33,12 +33,12 @@ class Asked(NamedTuple):
 
     @property
     def host(self) -> str:
-        """Without the port."""
+        """The client's address without the port."""
         return self.address.rpartition(":")[0]
 
 
 def address_of(request: web.Request) -> str:
-    """The other end as "host:port"; "" if it has gone."""
+    """The client's "host:port", or "" if it has disconnected."""
     peer = request.transport.get_extra_info("peername") if request.transport else None
     return f"{peer[0]}:{peer[1]}" if peer else ""
 
@@ -59,7 +59,7 @@ def session_of(request: web.Request) -> tuple[int, bytes] | None:
 
 
 def handle_of(session: int, secret: bytes) -> str:
-    """What :func:`session_of` reads."""
+    """Format a session handle for the Coord-Session header."""
     return f"{session}.{secret.hex()}"
 
 
@@ -122,11 +122,11 @@ class Parameters:
         self._query = query
 
     def text(self, name: str, default: str = "") -> str:
-        """As it stands."""
+        """The parameter's text, unvalidated."""
         return self._query.get(name, default)
 
     def path(self, name: str, default: str = "/") -> str:
-        """A node."""
+        """The parameter as a validated znode path."""
         path = self._query.get(name, default)
         check_path(path)
         return path

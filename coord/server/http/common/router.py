@@ -21,7 +21,7 @@ SHORT_HEADERS_BYTES: Final = KIB
 
 
 class Router(web.UrlDispatcher):
-    """Tries the routes in order for a long path, which no two of them match."""
+    """Matches a long path by trying each route in turn. At most one route can match such a path."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__()

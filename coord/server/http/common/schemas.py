@@ -36,7 +36,7 @@ def one_of(*words: str) -> Schema:
 
 
 def or_null(schema: Schema) -> Schema:
-    """Perhaps there is none."""
+    """A schema that also allows null."""
     return {"anyOf": [schema, {"type": "null"}]}
 
 

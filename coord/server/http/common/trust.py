@@ -11,25 +11,25 @@ from coord.model.networks import contains, ip_of, is_loopback
 from coord.server.http.common.params import address_of
 
 _PROXY_HEADERS: Final = ("x-forwarded-", "x-real-ip", "forwarded", "via")
-"""How the names of headers begin that proxies add."""
+"""The name prefixes of headers that proxies add."""
 
 
 def is_proxied(request: web.Request) -> bool:
-    """Whether a proxy says that it passes this on: the address is its own, not its client's."""
+    """Whether the request has proxy headers, in which case the peer address is the proxy's."""
     return any(name.lower().startswith(_PROXY_HEADERS) for name in request.headers)
 
 
 class Trust:
-    """Networks on which nobody listens and, with ``loopback``, this machine."""
+    """The networks that may send passwords without TLS, including loopback if it is enabled."""
 
     def __init__(self, networks: Iterable[str] = (), *, loopback: bool = True) -> None:
         self._networks = tuple(networks)
         self._loopback = loopback
 
     def is_confidential(self, request: web.Request) -> bool:
-        """Whether nobody on the way can read a password: TLS, or a network that is trusted.
+        """Whether the request arrived over TLS or from a trusted network.
 
-        A proxy there says how its own client came.
+        A proxy must be on a trusted network and report that its own client used HTTPS.
         """
         is_trusted = self._has(address_of(request))
         if is_proxied(request):

@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 APPLIED_S: Final = 5.0
 LOOK_S: Final = 0.01
 STALLED_S: Final = 30.0
-"""A client that takes nothing for so long is dropped."""
+"""A client that reads nothing for this long is disconnected."""
 CHUNK_BYTES: Final = 256 * KIB
 
 _Result = TypeVar("_Result")
 
 
 async def wait_applied(node: NodeAccess, revision: int) -> None:
-    """Until this node has applied ``revision``. Raises NotReadyError."""
+    """Wait until this server has applied ``revision``. Raises NotReadyError after APPLIED_S."""
     if node.reader.revision >= revision:
         return
     try:
@@ -41,8 +41,7 @@ async def wait_applied(node: NodeAccess, revision: int) -> None:
 
 
 async def send(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
-    """Write to a stream. Raises ConnectionResetError if the client has gone, or has taken nothing
-    for so long that it is dropped."""
+    """Write to a stream. Raises ConnectionResetError if the client disconnects or stalls."""
     for at in range(0, len(data), CHUNK_BYTES):
         try:
             async with asyncio.timeout(STALLED_S):

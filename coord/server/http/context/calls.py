@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from coord.server.http.context.services import Services
 
 BODY_BYTES_MAX: Final = 2 * MIB
-"""A value of a megabyte in base64 with what surrounds it."""
+"""Enough for a 1 MiB value in base64 and the JSON around it."""
 LARGE_BODY_BYTES: Final = 64 * KIB
 BODY_S: Final = 30.0
 """How long a body may take to arrive."""
@@ -35,10 +35,10 @@ Handler = Callable[["Call"], Awaitable[web.StreamResponse]]
 
 
 class Endpoint(NamedTuple):
-    """One line of the API. ``path``: as OpenAPI writes it; ``{path}`` may hold slashes.
+    """One API route. ``path`` is in OpenAPI syntax, except that ``{path}`` may contain slashes.
 
-    ``query``, ``body`` and ``answer`` are JSON schemas; they are what /v1/openapi.json shows, and a
-    query parameter that is not listed is refused.
+    ``query``, ``body`` and ``answer`` are the JSON schemas that /v1/openapi.json publishes. A query
+    parameter that is not listed is refused.
     """
 
     method: str
@@ -53,14 +53,14 @@ class Endpoint(NamedTuple):
     takes_bytes: bool = False
     """The body may be any bytes instead of JSON."""
     in_session: bool = False
-    """Without Coord-Session it is refused."""
+    """Whether the Coord-Session header is required."""
     changes_login: bool = False
-    """Who is signed in does not matter, nor whether that login is still known: a node that was
-    started again knows none, and pages cannot take back their cookies."""
+    """Whether to skip authentication. Signing in and out must work with a stale cookie, because a
+    restart forgets all logins and the web UI cannot delete an HttpOnly cookie."""
 
 
 class Call:
-    """What a handler gets."""
+    """A request with its sender, its query parameters and the shared services."""
 
     def __init__(
         self,
@@ -81,16 +81,19 @@ class Call:
 
     @property
     def path(self) -> str:
-        """The node of the tree that the URL names. Raises BadArgumentsError."""
+        """The znode path in the URL. Raises BadArgumentsError."""
         return path_of(self.request)
 
     def caller(self) -> AbstractAsyncContextManager[Caller]:
-        """Who acts on the tree for this request."""
+        """A context manager that provides this request's connection to the gateway."""
         return self.services.callers.acting_for(self.asked)
 
     async def body(self) -> bytes:
-        """All of it. Raises BadArgumentsError if it does not come, web.HTTPException if it is too
-        large."""
+        """Read the whole body.
+
+        Raises BadArgumentsError if it is incomplete or late, and web.HTTPException if it is too
+        large.
+        """
         async with self._room():
             return await self._read()
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def require_operator(call: Call) -> None:
-    """As for any other connection. Raises NoAuthError."""
+    """Raise NoAuthError unless the caller is an operator, by the client port's rules."""
     call.node.settings.operators.require(_who(call), _address(call))
 
 
@@ -26,7 +26,7 @@ def require_backup_access(call: Call) -> None:
 
 
 async def listed(call: Call, paths: list[str]) -> list[str]:
-    """Those whose names the caller may know; the operator may know all."""
+    """Filter the paths to those that the caller may see. An operator sees all of them."""
     node = call.node
     steps = authorization.with_current_grants(
         lambda: node.settings.operators.session_viewer(_who(call), _address(call)),
@@ -41,5 +41,5 @@ def _who(call: Call) -> authorization.Who:
 
 
 def _address(call: Call) -> str:
-    """Behind a proxy nobody sits at this machine."""
+    """The client's address, or "" behind a proxy, whose clients must not count as local."""
     return "" if is_proxied(call.request) else call.asked.address

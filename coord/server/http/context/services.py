@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LARGE_BODIES_MAX: Final = 16
 """Large bodies read at the same time; others wait."""
 LONG_WORK_MAX: Final = 2
-"""Searches and looks at the past at the same time; others wait."""
+"""How many expensive requests, such as searches and reverts, may run at a time. Others wait."""
 
 
 class Services:
@@ -51,7 +51,7 @@ class Services:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin the upkeep. On the loop."""
+        """Start the background tasks. This requires a running event loop."""
         self._tasks = [
             asyncio.create_task(self.callers.keep_up(), name="coord-http-callers"),
             asyncio.create_task(self.samples.keep_up(), name="coord-http-samples"),
@@ -63,7 +63,7 @@ class Services:
         return self.node.accounts.is_current(proven, self.node.clock.wall_ms())
 
     async def stop(self) -> None:
-        """End what is open."""
+        """End all watches, cancel the background tasks and close the callers."""
         for feed in self.feeds:
             feed.end(NotReadyError("this server is stopping; resume on another server"))
         for task in self._tasks:
@@ -74,4 +74,4 @@ class Services:
 
 
 SERVICES: Final = web.AppKey("services", Services)
-"""Where the application keeps them."""
+"""The key under which the aiohttp application stores its ``Services``."""

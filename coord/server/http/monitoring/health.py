@@ -18,7 +18,7 @@ PROBES: Final = frozenset(
 
 
 class Check(NamedTuple):
-    """One condition of readiness. ``says``: what is so, or what is wrong and what to do."""
+    """One readiness check. ``says`` describes the state and, for some failures, the remedy."""
 
     name: str
     is_ok: bool
@@ -26,7 +26,7 @@ class Check(NamedTuple):
 
 
 def readiness(node: NodeAccess) -> tuple[Check, ...]:
-    """Every condition, in the order in which to look at them."""
+    """Run all readiness checks. Summaries report the first failure, so the order matters."""
     state = node.condition()
     return (
         _serving(node),

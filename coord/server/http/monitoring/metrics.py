@@ -41,7 +41,7 @@ _WORDS: Final = re.compile(r"(?<!^)(?=[A-Z])")
 
 
 class Scrape(NamedTuple):
-    """One look at the node, shared by all metrics of a scrape."""
+    """The server's statistics, read once and shared by all metrics of a scrape."""
 
     node: NodeAccess
     status: NodeStatus
@@ -213,7 +213,7 @@ METRICS: Final = (
 
 
 def operation_of(kind: type) -> str:
-    """``SetAcl`` is "set_acl"; what could not be read is "malformed"."""
+    """The metric label of a request type: "set_acl" for ``SetAcl``, or "malformed" for an error."""
     if issubclass(kind, CoordError):
         return MALFORMED
     return _WORDS.sub("_", kind.__name__).lower()
@@ -250,7 +250,7 @@ def _histogram_family(
     name: str, text: str, rows: Iterable[tuple[Sequence[str], Histogram]], scale: float,
     labels: Sequence[str] = (),
 ) -> Metric:  # fmt: skip
-    """``scale``: seconds in what was observed."""
+    """Build a histogram metric. ``scale`` converts the observed unit to seconds."""
     family = HistogramMetricFamily(f"coord_{name}", text, labels=labels)
     for values, histogram in rows:
         bounds = [str(bound * scale) for bound in histogram.bounds]
@@ -405,7 +405,7 @@ class NodeCollector(Collector):
         self._http = http
 
     def collect(self) -> Iterator[Metric]:
-        """Look once, tell everything."""
+        """Read the server's statistics once, and yield every metric."""
         gateway = self._node.gateway
         totals = gateway.traffic.totals(gateway.connections)
         scrape = Scrape(self._node, self._node.statistics(), self._node.measurements(), *totals)

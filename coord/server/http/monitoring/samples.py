@@ -29,12 +29,13 @@ class Counts(NamedTuple):
     reads: int
     timed_ms: float
     latencies: tuple[int, ...]
-    """Of the reads and writes that were timed, by LATENCY_BOUNDS_MS: heartbeats wait for the
-    leader's next round, and questions about the cluster for members that may be gone."""
+    """The sampled reads and writes in each bucket of LATENCY_BOUNDS_MS. Other requests would
+    distort the chart: heartbeats wait for the leader's next round, and cluster queries for members
+    that may be down."""
 
 
 class Samples:
-    """A ring of ``KEPT`` samples; each is what grew since the one before."""
+    """The last ``KEPT`` samples, each covering the interval since the previous one."""
 
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
@@ -42,13 +43,13 @@ class Samples:
         self._kept: deque[dict[str, Any]] = deque(maxlen=KEPT)
 
     async def keep_up(self) -> None:
-        """Runs as long as the HTTP server."""
+        """Take a sample every INTERVAL_MS, for as long as the HTTP server runs."""
         while True:
             self.take()
             await asyncio.sleep(INTERVAL_MS / 1_000)
 
     def take(self) -> None:
-        """Look once."""
+        """Record a sample. The first call only sets the baseline."""
         counts, last = self._counts(), self._last
         self._last = counts
         if last is None:
@@ -84,5 +85,5 @@ class Samples:
         )
 
     def told(self) -> dict[str, Any]:
-        """Oldest first."""
+        """The body of /v1/samples, with the oldest sample first."""
         return {"interval_ms": INTERVAL_MS, "samples": list(self._kept)}

@@ -1,5 +1,8 @@
 """Computes live updates for web UI tabs: cluster state and changes to the displayed znodes.
 
+A page is one browser tab. A directory is a znode whose children a page shows. The pulse is an event
+that summarises the cluster's state and also serves as a heartbeat.
+
 Each tick scans the journal once for all tabs and reports the current state of changed znodes, so
 repeated writes and additional tabs cost little. Large updates carry only names or a flag, and the
 tab reloads its visible rows. A tick yields to the event loop between steps.
@@ -30,20 +33,18 @@ if TYPE_CHECKING:
 
 TICK_S: Final = 0.5
 PAGES_A_TICK: Final = 25
-"""With more pages a tick takes longer in proportion: a node does not tell more for being watched by
-many."""
+"""With more pages than this, the tick interval grows in proportion to limit the message rate."""
 QUIET_S: Final = 4.0
-"""Without news the pulse still beats this often; a page that hears nothing for three times as long
-takes the node for lost."""
+"""An unchanged pulse is repeated this often. A page reconnects after three silent intervals."""
 LOOK_MAX: Final = 2_000
-"""Changes looked at in one tick, in some 10 ms. When there are more, none is told: everything may
-have changed."""
+"""The most changes that one tick scans, which takes about 10 ms. If there are more, pages are told
+only that anything may have changed."""
 LOOK_A_STEP: Final = 50
 PAGES_A_STEP: Final = 3
 ENTRIES_MAX: Final = 100
-"""Children told of one directory in one message; of more only the names, at most LOOK_MAX."""
+"""If more children of a directory have changed, a message has their names but not their stats."""
 WAITING_MAX: Final = 8
-"""Messages that may wait for a page that reads slowly; one more, and it is told to start over."""
+"""The most messages queued for a slow page. On overflow, a reset event replaces them."""
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +53,7 @@ Changed = dict[str, dict[str, None]]
 
 
 class Token(NamedTuple):
-    """Where a page is: everything up to ``revision`` of that history has been told."""
+    """A stream position: the history id and the revision up to which changes have been sent."""
 
     history: int
     revision: int
@@ -62,7 +63,7 @@ class Token(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Token | None:
-        """The inverse; None for what is no token."""
+        """Parse the output of ``str``, or return None if the text is malformed."""
         history, _, revision = text.partition(".")
         try:
             return cls(int(history, 16), int(revision))
@@ -71,7 +72,7 @@ class Token(NamedTuple):
 
 
 class Listener:
-    """One page: what it wants to hear, and the messages that wait for it."""
+    """One page's subscription: the directories that it follows and its queued messages."""
 
     def __init__(
         self,
@@ -88,7 +89,7 @@ class Listener:
         self.is_over = False
 
     def put(self, message: bytes) -> bool:
-        """Queue a message; False if too many wait: then all of them are dropped, and this one."""
+        """Queue a message. If the queue is full, empty it instead and return False."""
         if len(self._messages) >= WAITING_MAX:
             self._messages.clear()
             return False
@@ -97,12 +98,12 @@ class Listener:
         return True
 
     def end(self) -> None:
-        """Nothing more will come."""
+        """Mark the stream as ended and wake ``take``."""
         self.is_over = True
         self._arrived.set()
 
     async def take(self) -> bytes:
-        """All that waits, as soon as there is anything; b"" at the end."""
+        """Wait for messages or the end of the stream, and return all queued bytes."""
         await self._arrived.wait()
         self._arrived.clear()
         messages, self._messages = self._messages, []
@@ -110,7 +111,8 @@ class Listener:
 
 
 class Feed:
-    """All pages of one node. It looks at the tree only while there are any."""
+    """Sends updates to all of a server's pages. It reads the tree only while a page is
+    connected."""
 
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
@@ -124,7 +126,7 @@ class Feed:
     # --- pages ----------------------------------------------------------------------------------
 
     def join_in_steps(self, listener: Listener, since: Token | None) -> Steps[None]:
-        """Tell a page what it missed after ``since``, and from now on everything."""
+        """Subscribe a page, first sending it the changes that it missed after ``since``."""
         checks, began = ReadChecks(self._node), self._now()
         changed = self._missed(since)
         self._joining += 1
@@ -151,7 +153,7 @@ class Feed:
             self._start()
 
     def leave(self, listener: Listener) -> None:
-        """A page has gone."""
+        """Unsubscribe a page."""
         self._listeners.pop(listener, None)
 
     def close(self) -> None:
@@ -186,14 +188,14 @@ class Feed:
             if message:
                 listener.put(message)
 
-    # --- time -----------------------------------------------------------------------------------
+    # --- ticks ----------------------------------------------------------------------------------
 
     def _start(self) -> None:
         self._task = asyncio.create_task(self._run(), name="coord-page-feed")
         self._task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Pages that are left go on without whatever made the task fail."""
+        """Restart the tick task if pages remain, and reset their streams if it failed."""
         if task.cancelled() or task is not self._task:
             return
         self._task = None
@@ -216,14 +218,14 @@ class Feed:
                     break
 
     def _start_over(self) -> None:
-        """Every page reads anew what it shows."""
+        """Send every page a reset event, which makes it reload what it shows."""
         self._told = self._now()
         for listener in self._listeners:
             self._put(listener, _reset(self._told))
 
     @property
     def tick_s(self) -> float:
-        """How long a tick takes with as many pages as there are."""
+        """The interval between ticks for the current number of pages."""
         return min(QUIET_S, TICK_S * max(1.0, len(self._listeners) / PAGES_A_TICK))
 
     def tick(self) -> None:
@@ -232,8 +234,10 @@ class Feed:
             pass
 
     def steps(self) -> Steps[None]:
-        """Tell every page what has happened since the last tick. A page that comes meanwhile has
-        heard of it as it came."""
+        """Send every page the changes since the last tick.
+
+        A page that joins between two steps is skipped, because it catches up when it joins.
+        """
         told, now = self._told, self._now()
         listeners = tuple(self._listeners)
         news = None
@@ -257,7 +261,7 @@ class Feed:
                         self._put(listener, message)
 
     def _next_pulse(self) -> bytes:
-        """b"": it is as it was, and was told a moment ago."""
+        """The pulse event, or b"" if it is unchanged and was sent within QUIET_S."""
         pulse = _message("pulse", None, pulse_of(self._node))
         self._quiet_s += self.tick_s
         if pulse == self._pulse and self._quiet_s < QUIET_S:
@@ -277,7 +281,7 @@ def _prepare(
     path: str,
     who: tuple[Identity, ...],
 ) -> Steps[None]:
-    """Decide on the long ACLs of a directory and of its changed children."""
+    """Precompute the permission checks of a directory and its changed children with long ACLs."""
     yield from checks.prepare(path, who)
     names = (changed or {}).get(path, ())
     if 0 < len(names) <= ENTRIES_MAX and checks.may_read(path, who):
@@ -358,8 +362,10 @@ class _View(NamedTuple):
 
 
 class _News:
-    """One tick's news, encoded once for all pages that may hear the same. ``changed`` None: of
-    everything."""
+    """One tick's changes, encoded once for all pages that have the same view of them.
+
+    If ``changed`` is None, anything may have changed.
+    """
 
     def __init__(
         self, reader: TreeReader, checks: ReadChecks, changed: Changed | None, now: Token
@@ -375,7 +381,7 @@ class _News:
         self._revision = reader.revision
 
     def prepare(self, node: NodeAccess, listener: Listener) -> Steps[None]:
-        """The pauses after which ``message`` is quick."""
+        """Do the slow permission checks in steps, so that ``message`` is quick."""
         who = listener.identities
         for path in listener.directories:
             if self._has(path) and (path, who) not in self._prepared:
@@ -383,7 +389,8 @@ class _News:
                 yield from _prepare(node, self._checks, self._changed, path, who)
 
     def message(self, listener: Listener) -> bytes:
-        """What this page is told of the directories that it follows; b"": nothing."""
+        """The event for the directories that a page follows, or b"" if it has no visible
+        changes."""
         if self._revision != self._reader.revision:
             # Writes are applied between the steps of a tick, and may have changed ACLs.
             self._revision = self._reader.revision
@@ -409,7 +416,7 @@ class _News:
         return () if self._changed is None else tuple(self._changed[path])
 
     def _view(self, path: str, who: tuple[Identity, ...]) -> _View | None:
-        """None: the caller may not list the directory, or anything that changed in it."""
+        """What the caller may see of a directory's changes, or None if it may see nothing."""
         if (path, who) not in self._views:
             checks, names, view = self._checks, self._names(path), None
             if checks.may_read(path, who):
@@ -457,7 +464,7 @@ def _is_toward_grant(path: str, who: tuple[Identity, ...]) -> bool:
 
 
 def _stat(packed: bytes | None) -> Stat | None:
-    """As a list of its numbers: a page knows their names."""
+    """Unpack a Stat. It is sent as a JSON array, and live.js restores the field names."""
     return None if packed is None else Stat.unpack(packed)
 
 
@@ -486,7 +493,7 @@ def pulse_of(node: NodeAccess) -> dict[str, Any]:
 
 
 def _reset(now: Token) -> bytes:
-    """What a page showed may be anything now."""
+    """The event that makes a page reload everything that it shows."""
     return _message("reset", now, {"revision": now.revision})
 
 
@@ -495,6 +502,6 @@ def _message(kind: str, token: Token | None, body: dict[str, Any]) -> bytes:
 
 
 def _frame(kind: str, token: Token | None, body: str) -> bytes:
-    """One server-sent event. JSON holds no line feed."""
+    """Format a server-sent event. ``body`` is compact JSON, so it fits on one data line."""
     lines: Iterator[str] = iter(() if token is None else (f"id: {token}\n",))
     return "".join((*lines, f"event: {kind}\ndata: {body}\n\n")).encode()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 PAGES_MAX: Final = 200
 DIRECTORIES_MAX: Final = 200
 STREAM_S: Final = 900.0
-"""A stream ends after so long, and the browser opens another: with who is signed in by then."""
+"""A stream ends after this time, so that the browser reconnects with its current login."""
 
 
 def add_routes(app: web.Application, services: Services) -> None:
@@ -45,7 +45,7 @@ def add_routes(app: web.Application, services: Services) -> None:
 
 
 async def _listener(request: web.Request, services: Services) -> Listener:
-    """Raises CoordError."""
+    """Validate and authenticate a subscription request. Raises CoordError."""
     directories = request.query.getall("dir", [])
     if len(directories) > DIRECTORIES_MAX:
         raise BadArgumentsError(f"at most {DIRECTORIES_MAX} dir parameters are allowed")

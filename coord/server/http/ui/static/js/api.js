@@ -1,4 +1,5 @@
-// Asking this node. Every failure is a Problem: what happened, in words for people.
+// Sends requests to the server. A failure is thrown as a Problem, whose message can be shown to the
+// user.
 
 import { parseResponse } from "/page/js/format.js";
 
@@ -21,7 +22,7 @@ export class Problem extends Error {
 /** The URL of one of the server's routes. It is relative, because a proxy may add a path prefix. */
 export const urlOf = (route) => `.${route}`;
 
-/** What a page asks for. `signal` cancels; a cancelled call rejects with an AbortError. */
+/** Sends a request and returns its parsed JSON. If `signal` cancels it, it rejects with an AbortError. */
 export async function ask(method, path, { query = {}, body, headers = {}, signal, patienceMs = PATIENCE_MS } = {}) {
   const asked = new URLSearchParams(
     Object.entries(query).filter(([, value]) => value !== undefined && value !== null),

@@ -1,4 +1,4 @@
-// What the whole page shares: who is signed in, what the cluster last said, where we are in time.
+// State shared by all views: the login, the latest cluster status and the revision on display.
 
 import { ask, get } from "/page/js/api.js";
 import { Live } from "/page/js/live.js";
@@ -13,7 +13,7 @@ class App extends EventTarget {
     this.pulse = null;
     /** { user, super, csrf, possible, required } as /v1/login says. */
     this.login = { user: null, super: false, csrf: null, possible: false, required: false };
-    /** The revision at which the tree is looked at; null is now. */
+    /** The past revision on display, or null for the current tree. */
     this.asOf = null;
     this.live.addEventListener("pulse", ({ detail }) => {
       this.pulse = detail;
@@ -47,7 +47,10 @@ class App extends EventTarget {
     this.dispatchEvent(new Event("as-of"));
   }
 
-  /** A request that changes something, as who is signed in; that may be nobody any more. */
+  /**
+   * Sends a write with the CSRF token. If authentication fails, it refreshes the login, which may
+   * have expired.
+   */
   async write(method, path, { query, body, patienceMs } = {}) {
     const headers = this.login.csrf ? { "Coord-Csrf": this.login.csrf } : {};
     try {
@@ -62,7 +65,7 @@ class App extends EventTarget {
 
 export const app = new App();
 
-/** Reads ask this node's own tree: they work without a quorum, and cost the cluster nothing. */
+/** The query for a read at the revision on display. Reads are local to the server, so they need no quorum. */
 export function readQuery(more = {}) {
   return app.asOf === null ? { level: "stale", ...more } : { revision: app.asOf, ...more };
 }
@@ -71,12 +74,12 @@ export function go(view, path, query) {
   location.hash = address(view, path, query);
 }
 
-/** Where a path of the tree is shown, at the time we are looking at. */
+/** The address of a znode at the revision on display. */
 export function nodeAddress(path, query = {}) {
   return address("tree", path, { at: app.asOf, ...query });
 }
 
-/** A short word in the corner, also for screen readers. */
+/** Shows a brief notification, which screen readers also announce. */
 export function toast(text) {
   const element = h("div.toast", {}, text);
   const toasts = document.getElementById("toasts");

@@ -70,7 +70,7 @@ export function namedSession(session) {
   return [sessionLink(session, "session "), clientOf(session)];
 }
 
-/** To a session's story; `word` stands before its id. */
+/** A link to a session's details, labelled with `word` followed by the id. */
 export function sessionLink(session, word = "") {
   const name = sessionName(session);
   return h("a.link.nowrap", { href: address("sessions", `/${name}`) }, word, name);

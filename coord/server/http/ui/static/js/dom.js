@@ -62,7 +62,7 @@ export function replace(element, ...children) {
   return element;
 }
 
-/** A text node's content is changed only if it differs: a screen reader then hears only news. */
+/** Sets the text only if it differs, so that a screen reader does not announce it again. */
 export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
@@ -83,7 +83,7 @@ export function debounced(ms, act) {
   };
 }
 
-/** Draw what is below `root` anew; the focus goes to what stands where it was. */
+/** Calls `draw`, and then moves the focus to the element at the same position within `root`. */
 export function keepFocus(root, draw) {
   const { activeElement } = document;
   const steps = activeElement !== root && root.contains(activeElement) ? stepsTo(root, activeElement) : null;

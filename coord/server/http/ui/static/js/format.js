@@ -29,7 +29,7 @@ export function bytes(size) {
   return `${PLACES.format(left)} ${units[at]}`;
 }
 
-/** Why another node, or the same one again, came to lead. */
+/** Descriptions of the reasons for a leader change. */
 const CHANGES_OF_LEADER = {
   "handed over": "leadership was transferred",
   "link lost": "the connection to the previous leader was lost",
@@ -96,7 +96,7 @@ function ago(ms, now = Date.now()) {
   return `${duration(passed).split(" ").slice(0, 2).join(" ")} ago`;
 }
 
-/** A time with how long ago it was, which `renewTimes` keeps true, and the exact one to hover over. */
+/** A time with its age, which `renewTimes` updates, and a tooltip with the exact timestamp. */
 export function when(ms) {
   if (!ms) return h("span.faint", {}, "—");
   const iso = new Date(ms).toISOString();
@@ -124,7 +124,7 @@ function spelled(character) {
   return `U+${character.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
 }
 
-/** A name as nodes: what has no shape is spelled out, the rest stays as it is. */
+/** A name as DOM children, with invisible characters shown as code points. */
 export function shownName(name) {
   return name.split(IN_NAMES).map((part, at) => (at % 2 ? h("span.control-character", {}, spelled(part)) : part));
 }

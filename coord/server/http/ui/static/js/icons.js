@@ -25,7 +25,7 @@ export function icon(name) {
   return s("svg.icon", { viewBox: "0 0 16 16", "aria-hidden": "true" }, s("path", { d: PATHS[name] }));
 }
 
-/** The mark of the product: three nodes that know one another. */
+/** The logo: three connected servers. */
 export function mark() {
   return s(
     "svg",

@@ -1,8 +1,7 @@
-// The stream of what happens, one for the page: directories that are open, and the cluster's pulse.
+// The page's event stream: changes to expanded znodes, and the cluster's status (the "pulse").
 //
-// A browser keeps six connections to a node: a page holds one stream, and none while its tab is
-// hidden. A message's id says up to which revision all has been
-// told; a stream that is opened again goes on from there.
+// Browsers allow six connections per server, so a page uses one stream and closes it while its tab
+// is hidden. An event's id holds the last revision delivered, from which a new stream resumes.
 
 import { urlOf } from "/page/js/api.js";
 import { parseResponse } from "/page/js/format.js";
@@ -11,7 +10,7 @@ const SILENCE_MS = 12_000;
 const PAUSES_MS = [300, 700, 1500, 3000, 5000];
 const ADDRESS_MAX = 6000;
 
-/** The numbers of a stat as the feed tells them, by the names that the API uses. */
+/** The API's names for the fields of a stat, in the order in which the feed sends them. */
 const STAT = [
   "created_revision",
   "modified_revision",
@@ -59,7 +58,7 @@ export class Live extends EventTarget {
     window.addEventListener("online", () => this.retry());
   }
 
-  /** Hear of these directories, those that matter most first; returns those that found room. */
+  /** Subscribes to as many directories as fit in the URL, in the given order, and returns those. */
   follow(directories) {
     const room = [];
     let length = 0;
@@ -74,12 +73,12 @@ export class Live extends EventTarget {
     return room;
   }
 
-  /** Try now, whatever the pause was to be. */
+  /** Reconnects a lost stream without waiting for the backoff. */
   retry() {
     if (this.state === "lost") this.schedule(0);
   }
 
-  /** Who listens is somebody else now: hear what that one may. */
+  /** Reopens the stream after a login change, so that it uses the new user's permissions. */
   renew() {
     if (this.state === "live") this.schedule(0);
   }
@@ -127,7 +126,7 @@ export class Live extends EventTarget {
     const detail = parseResponse(event.data);
     if (kind === "changes") nameStats(detail.dirs);
     this.become("live");
-    // Before the first message nothing was told: what was read until then may be out of date.
+    // Changes before the first event were not reported, so data read earlier may be stale.
     if (isFirst && kind === "open") this.dispatchEvent(new CustomEvent("first", { detail }));
     this.dispatchEvent(new CustomEvent(kind, { detail }));
   }
@@ -137,7 +136,7 @@ export class Live extends EventTarget {
     const pause = PAUSES_MS[Math.min(this.attempts, PAUSES_MS.length - 1)];
     this.attempts += 1;
     if (this.state !== "lost") this.lostAt = Date.now();
-    // The first attempt of a stream that was fine is not worth a word.
+    // A stream that was working gets one silent retry before the user is warned.
     if (this.attempts > 1 || this.state === "opening") {
       this.become("lost");
       this.probe();
@@ -145,7 +144,7 @@ export class Live extends EventTarget {
     this.schedule(pause);
   }
 
-  /** Whether the node answers at all: it serves so many pages and no more. */
+  /** Checks /livez, to tell an unreachable server from one that has reached its limit of streams. */
   async probe() {
     const was = this.isAnswering;
     this.isAnswering = await fetch(urlOf("/livez"), { cache: "no-store" }).then(

@@ -64,7 +64,7 @@ document.addEventListener("keydown", (event) => {
     history.pushState(null, "", "#/tree/");
     route();
   }
-  // At once: whoever types on must not lose a letter.
+  // Focus synchronously, so that the next keystroke is not lost.
   document.getElementById("search").focus();
 });
 

@@ -1,5 +1,5 @@
-// Paths of the tree and addresses of the page. An address is "#/view/…?…", so that any node's page
-// can be opened at the same view.
+// Helpers for znode paths and UI addresses. An address is a URL fragment, "#/view/…?…", so it opens
+// the same view on any server.
 
 export const ROOT = "/";
 
@@ -24,7 +24,7 @@ export function pathsTo(path) {
   return paths;
 }
 
-/** The tree's order, that of UTF-8 bytes: code points, where JavaScript would compare UTF-16. */
+/** Compares names in UTF-8 byte order, as the server does. JavaScript's own order is that of UTF-16. */
 export function compareNames(a, b) {
   const length = Math.min(a.length, b.length);
   for (let at = 0; at < length; at++) {
@@ -38,7 +38,7 @@ export function compareNames(a, b) {
   return a.length - b.length;
 }
 
-/** Where `name` stands in sorted `names`, or −1 − where it would stand. */
+/** The index of `name` in sorted `names` or, if it is absent, −1 minus its insertion point. */
 export function find(names, name) {
   let low = 0;
   let high = names.length;
@@ -76,7 +76,7 @@ export function address(view, path = "", query = {}) {
   return `#/${view}${escaped(path)}${asked}`;
 }
 
-/** The inverse: { view, path, query }. What cannot be read leads to the root of the tree. */
+/** Parses an address into { view, path, query }. A malformed one gives the root of the tree. */
 export function parseAddress(hash) {
   const [rest, asked = ""] = hash.replace(/^#\/?/, "").split("?");
   const [view, ...names] = rest.split("/");

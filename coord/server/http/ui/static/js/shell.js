@@ -66,7 +66,7 @@ export class Shell {
     this.draw();
   }
 
-  /** A new leader is worth a line for a while. */
+  /** Shows a temporary notice of a leader change. */
   announce(known, leader, term) {
     this.newLeader =
       known.leader === leader
@@ -111,7 +111,7 @@ export class Shell {
     );
   }
 
-  /** Renewed only when the words differ: a screen reader reads them once. */
+  /** Redraws the notices only if they have changed, so that a screen reader announces them once. */
   drawNotices() {
     const notices = [this.lost(), this.quorum(), this.members(), this.past()].filter(Boolean);
     const words = JSON.stringify([notices.map(({ tone, text }) => [tone, text]), app.pulse?.members.length]);
@@ -173,7 +173,7 @@ function noticeElement({ tone, text, links = [], button }) {
   );
 }
 
-/** The same view on the nodes that are left. */
+/** Links to the current view on the other servers. */
 function linksToOthers(pulse) {
   const others = (pulse?.members ?? []).filter(({ id, http }) => http && id !== pulse.node);
   return others.flatMap(({ id, http }) => [

@@ -1,4 +1,4 @@
-// Who may do what with a node.
+// The Access tab: a znode's ACL and the user's permissions.
 
 import { app, readQuery } from "/page/js/app.js";
 import { problemBox, table } from "/page/js/controls.js";

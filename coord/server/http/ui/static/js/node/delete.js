@@ -1,4 +1,4 @@
-// Deleting: a dialog that first says what will go.
+// The delete dialog, which lists the affected znodes before the user confirms.
 
 import { app, toast } from "/page/js/app.js";
 import { openDialog } from "/page/js/dialogs.js";

@@ -29,7 +29,7 @@ export class DeletedTab {
   }
 }
 
-/** Each load searches the history, so a znode whose children change all the time gets rests. */
+/** Reloads until the list is current, pausing between loads because each one searches the history. */
 async function refresh(list) {
   if (list.isLoading) return;
   list.isLoading = true;

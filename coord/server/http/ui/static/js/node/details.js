@@ -47,7 +47,7 @@ function lifetime({ owner_session: owner }, visit) {
   ];
 }
 
-/** Who the owner is, as soon as it is known. */
+/** An element that shows the owning session's client name and address once they have loaded. */
 function ownerOf(session, visit) {
   const element = h("span.muted");
   visit.get(`/v1/sessions/${session}`).then(

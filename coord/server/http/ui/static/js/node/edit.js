@@ -1,5 +1,5 @@
-// Creating nodes and changing values. A change names the version it was made from: what somebody
-// else has written meanwhile is never overwritten unseen.
+// The dialogs that create a znode and edit its value. A save is conditional on the version that was
+// edited, so it cannot silently overwrite another client's write.
 
 import { app, go, toast } from "/page/js/app.js";
 import { field, openDialog } from "/page/js/dialogs.js";
@@ -199,7 +199,7 @@ export async function askEdit(node, visit) {
   });
 }
 
-/** Says what the node is now, and offers to write on top of that. */
+/** Adds the znode's current version to the error, with a button that allows overwriting it. */
 async function explainConflict(error, seen, visit, accept) {
   const now = await visit.get(`/v1/nodes${escaped(seen.path)}`, { level: "stale" });
   const how = now.stat.created_revision === seen.stat.created_revision ? "changed it" : "recreated it";

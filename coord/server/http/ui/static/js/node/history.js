@@ -1,4 +1,4 @@
-// What a node was, who changed it and when, and the difference between any two of its values.
+// The History tab: a znode's changes, their authors, and the difference between any two values.
 
 import { nodeAddress } from "/page/js/app.js";
 import { badge, empty, namedSession, problemBox, table } from "/page/js/controls.js";

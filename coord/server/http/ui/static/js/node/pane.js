@@ -117,13 +117,16 @@ export class NodePane {
     );
   }
 
-  /** A node that changes all the time is read for a part of the time, however large it is. */
+  /**
+   * Schedules a reload. The delay grows with the last load's duration, which throttles large, busy
+   * znodes.
+   */
   loadSoon() {
     if (!this.timer)
       this.timer = setTimeout(() => this.load(), Math.max(0, this.loadedAt + this.rest - performance.now()));
   }
 
-  /** News of this node from the stream: its new stat, null once it is gone. */
+  /** Handles the znode's new stat from the feed; null means that it was deleted. */
   onStat(stat) {
     if (app.asOf !== null || !this.path) return;
     if (stat === null) {

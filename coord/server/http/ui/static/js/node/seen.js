@@ -1,11 +1,11 @@
-// Writing to the very node that was seen. Versions begin anew with each node of a path, so a write
-// names the revision that created it as well.
+// Writes to a znode only if it is unchanged since it was displayed. A recreated znode starts again
+// at version 0, so the write also checks the creation revision.
 
 import { app } from "/page/js/app.js";
 
 const CONFLICTS = new Set(["compare", "bad-version"]);
 
-/** `operation` is a set or delete without its path and version. Returns what it answers. */
+/** Applies `operation`, a set or delete without its path and version, and returns its result. */
 export async function writeSeen({ path, stat }, operation) {
   const operations = [
     { op: "compare", path, field: "created_revision", operand: stat.created_revision },

@@ -22,7 +22,7 @@ export class ValueTab {
     this.reset();
   }
 
-  /** Another node: forget the chosen form. */
+  /** Forgets the chosen format when another znode is selected. */
   reset() {
     this.form = null;
     this.layer = "unpacked";

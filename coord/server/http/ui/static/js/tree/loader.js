@@ -1,4 +1,4 @@
-// Fills the model: pages of children in the background, as far as somebody looks.
+// Loads pages of children into the tree model as their rows are needed.
 
 import { readQuery } from "/page/js/app.js";
 import { escaped, find, pathsTo, nameOf, ROOT } from "/page/js/paths.js";
@@ -16,7 +16,7 @@ export class Loader {
     this.running = new Map();
   }
 
-  /** Read `path` until its row `upTo` is known; resolves when it is, or cannot be. */
+  /** Loads the children of `path` up to index `upTo`. The promise also resolves if loading fails. */
   load(path, upTo = 0) {
     const directory = this.tree.directory(path);
     if (!directory) return Promise.resolve();
@@ -41,7 +41,7 @@ export class Loader {
       while (!directory.isComplete && directory.names.length <= task.upTo) {
         const after = directory.names[directory.names.length - 1];
         const limit = after === undefined ? FIRST_PAGE : PAGE;
-        // What is only passed on the way to a far row is read without stats.
+        // Pages far above the wanted row are not displayed, so their stats are not requested.
         const isFar = task.upTo - directory.names.length > 2 * PAGE;
         const page = await this.page(path, { after, limit, stats: isFar ? false : null }, visit);
         directory.revision = Math.min(directory.revision, page.revision);
@@ -55,7 +55,7 @@ export class Loader {
     }
   }
 
-  /** Look again at some rows of a directory: those that are in sight. */
+  /** Reloads a directory's rows from `first` to `last`. */
   async refresh(path, first, last) {
     const directory = this.tree.directory(path);
     if (!directory) return;
@@ -88,7 +88,7 @@ export class Loader {
     this.running.clear();
   }
 
-  /** Open what is above `path` and read until its row is known, as long as it `isWanted`. */
+  /** Expands and loads the ancestors of `path` until its row is loaded or `isWanted()` is false. */
   async reveal(path, isWanted) {
     const paths = pathsTo(path);
     for (const [at, ancestor] of paths.slice(0, -1).entries()) {

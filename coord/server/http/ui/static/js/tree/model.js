@@ -1,13 +1,12 @@
-// The open part of the tree, as rows that can be asked for by number. Nothing here touches the
-// document or the network.
+// Models the expanded part of the tree as numbered rows, without using the DOM or the network.
 //
-// A directory knows a prefix of its children's names, in order; of the rest it knows how many. Rows
-// of the rest are "waiting" until the prefix reaches them. Cost of finding a row: the directories
-// open above it, not the rows.
+// A directory is an expanded znode. It holds the first of its children's names, in order, and the
+// total count. The remaining rows are placeholders until they are loaded. The cost of finding a row
+// depends on the number of expanded directories rather than the number of rows.
 
 import { compareNames, find, join, pathsTo, nameOf, parentOf, ROOT } from "/page/js/paths.js";
 
-/** Where the names behind `name` begin. */
+/** The index of the first name that sorts after `name`. */
 function positionAfter(names, name) {
   const at = find(names, name);
   return at >= 0 ? at + 1 : -1 - at;
@@ -21,14 +20,14 @@ export class Directory {
     this.total = total;
     this.isComplete = total === 0;
     this.problem = null;
-    /** Of the first page that was read. */
+    /** The oldest revision at which a page was loaded. */
     this.revision = Infinity;
     /** Open children by name. */
     this.open = new Map();
-    /** News has passed this directory by: all but the rows `looked` may be out of date. */
+    /** Whether updates were missed. If so, only the rows in the range `looked` have been reloaded. */
     this.isStale = false;
     this.looked = null;
-    /** Names of which it is known that they have changed, and not how. */
+    /** The children that the feed reported as changed without sending their stats. */
     this.changed = new Set();
   }
 
@@ -37,7 +36,7 @@ export class Directory {
     this.looked = null;
   }
 
-  /** News of one child: it has changed. */
+  /** Records that a child has changed and must be reloaded. */
   markChanged(name) {
     if (find(this.names, name) >= 0) this.changed.add(name);
     else if (this.isInPrefix(name)) this.doubt();
@@ -72,7 +71,7 @@ export class Directory {
     return this.names.slice(first, last + 1);
   }
 
-  /** A child as it is now. */
+  /** Stores a child's current stat, adding the child if it is new. */
   keep(name, stat) {
     this.insert(name);
     this.stats.set(name, stat);
@@ -97,7 +96,7 @@ export class Directory {
       .sort(([a], [b]) => a - b);
   }
 
-  /** The next page of children, `total` of the whole list. */
+  /** Adds the next page of children. `total` is the number of all children. */
   append(children, total, isComplete) {
     for (const { name, stat } of children) this.keep(name, stat);
     this.isComplete = isComplete;
@@ -123,8 +122,8 @@ export class Directory {
   }
 
   /**
-   * A fresh look at the children after `after` (undefined: from the first on), as far as it went:
-   * what is not in it is gone, unless it comes after all that was looked at.
+   * Merges a reloaded page that starts after the name `after`, or at the first child if that is
+   * undefined. Known children that are within the page's range but missing from it are removed.
    */
   reconcile(after, children, total, isLast) {
     const first = after === undefined ? 0 : positionAfter(this.names, after);
@@ -140,7 +139,7 @@ export class Directory {
     this.isComplete ||= isLast;
   }
 
-  /** News of one child: `stat` is null once it is gone. Whether any row differs now. */
+  /** Applies a child's new stat, or its deletion if `stat` is null. Returns whether a row was affected. */
   update(name, stat) {
     if (stat === null) {
       const was = find(this.names, name) >= 0;
@@ -198,12 +197,12 @@ export class Tree {
     this.directories.get(parentOf(path))?.remove(nameOf(path));
   }
 
-  /** The root's own row, and all below it that is open. */
+  /** The number of rows, including the root's. */
   get rows() {
     return 1 + (this.directories.get(ROOT)?.rows ?? 0);
   }
 
-  /** Row number `at`: { path, name, level, position, siblings, directory } or one that waits. */
+  /** Row `at` as { path, name, level, position, siblings, directory }. A placeholder's path is null. */
   row(at) {
     if (at === 0) return { path: ROOT, name: ROOT, level: 1, position: 1, siblings: 1, directory: null };
     const root = this.directories.get(ROOT);

@@ -1,4 +1,4 @@
-// The left side of the tree's view: search, rows, and what the newest news says.
+// The left pane of the tree view: the search field and the rows, which the feed keeps current.
 
 import { app, go } from "/page/js/app.js";
 import { append, h, replace } from "/page/js/dom.js";
@@ -80,7 +80,7 @@ export class TreePane {
     await this.loader.load(path, 0);
   }
 
-  /** Too much is open: what is not an ancestor of `path` goes first. */
+  /** Collapses the earliest-opened directory that is neither `path` nor one of its ancestors. */
   closeFarthest(path) {
     const victim = this.tree.paths.find(
       (open) => open !== ROOT && !path.startsWith(`${open}/`) && open !== path,
@@ -118,9 +118,9 @@ export class TreePane {
     this.onRows();
   }
 
-  // --- news -------------------------------------------------------------------------------------
+  // --- live updates -----------------------------------------------------------------------------
 
-  /** Hear of what is open. What finds no room is looked at again whenever it comes into sight. */
+  /** Subscribes to the open directories, visible ones first. Any that do not fit are marked stale. */
   follow() {
     if (app.asOf !== null) return;
     const inSight = [...this.view.inSight().keys()];
@@ -133,12 +133,12 @@ export class TreePane {
     this.lookAgain();
   }
 
-  /** Read the rows in sight of what the stream could not tell, once in a while. */
+  /** Schedules a reload of the visible rows that may be stale. */
   lookAgain() {
     const stale = this.stale();
     if (this.timer || !stale.length) return;
     const isNew = stale.some(([path, rows]) => this.tree.directory(path).isUnseen(...rows));
-    // All pages hear at once that there is more to see; they do not all ask at once.
+    // All tabs get an update at the same time, so jitter spreads out their requests.
     const wait = isNew ? LOOK_FIRST_MS : LOOK_EVERY_MS * (0.2 + Math.random());
     this.timer = setTimeout(() => {
       this.timer = 0;
@@ -146,7 +146,7 @@ export class TreePane {
     }, wait);
   }
 
-  /** [path, rows] in sight that may no longer be as they are shown. */
+  /** The visible row ranges that may be stale, as [path, [first, last]]. */
   stale() {
     return [...this.view.inSight()].filter(([path, rows]) => this.tree.directory(path)?.isDoubtful(...rows));
   }
@@ -177,14 +177,14 @@ export class TreePane {
     if (more || names.length) this.lookAgain();
   }
 
-  /** The stream tells what comes after `revision`: what was read before may have changed since. */
+  /** Marks directories loaded before `revision` as stale, because the feed starts only there. */
   onFirstOpen(revision) {
     for (const directory of this.tree.directories.values())
       if (directory.revision < revision) directory.doubt();
     this.lookAgain();
   }
 
-  /** Nobody knows what was missed: all that is open may have changed. */
+  /** Marks every open directory as stale after the feed has lost changes. */
   onReset() {
     this.doubtAll();
     this.lookAgain();

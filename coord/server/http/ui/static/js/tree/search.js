@@ -68,7 +68,7 @@ export class Search {
     }
   }
 
-  /** A request looks at a part of the tree: ask on until there is enough to show. */
+  /** Requests pages of results until there are enough matches or the whole tree has been searched. */
   async collect(text, visit) {
     const found = [];
     let looked = 0;

@@ -74,7 +74,7 @@ export class TreeView extends EventTarget {
     this.emit("drawn");
   }
 
-  /** Rows stand in the document in the order in which they are seen. */
+  /** Puts the rows' elements into the DOM in display order. */
   arrange(elements) {
     for (const [at, element] of elements.entries()) {
       if (this.sizer.children[at] !== element)
@@ -202,7 +202,7 @@ export class TreeView extends EventTarget {
     this.reachGoal();
   }
 
-  /** Keys have moved to row `goal`: it becomes the active one, as soon as it is known. */
+  /** Activates row `goal`, the target of keyboard navigation, once it has been loaded. */
   reachGoal() {
     const row = this.goal === null ? null : this.tree.row(this.goal);
     if (!row?.path) return;

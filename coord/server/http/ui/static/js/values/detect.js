@@ -29,7 +29,7 @@ export function isEqual(a, b) {
   return a.length === b.length && a.every((byte, at) => byte === b[at]);
 }
 
-/** The text, or null if `bytes` are none. */
+/** Decodes UTF-8, or returns null if the bytes are not valid. */
 export function textOf(bytes) {
   try {
     return UTF8.decode(bytes);
@@ -51,7 +51,7 @@ function likely(bytes, text, json, msgpack) {
   if (json !== null && /^\s*[[{]/.test(text)) return "json";
   const isText = text !== null && !BINARY.test(text);
   if (isText) return "text";
-  // One byte is always a number to MessagePack, and seldom meant as one.
+  // Most single bytes are valid MessagePack, but are seldom meant as such.
   return msgpack !== null && bytes.length > 1 ? "msgpack" : "hex";
 }
 

@@ -58,7 +58,7 @@ function lineOf(part, offset) {
   return { offset: offset.toString(16).padStart(6, "0"), hex, shown };
 }
 
-/** The same as text, for differences. */
+/** The hex dump as plain text, for comparing values. */
 export function hexText(bytes) {
   const found = [];
   for (let line = 0; line < Math.ceil(bytes.length / PER_LINE); line++) {

@@ -148,7 +148,7 @@ class Reader {
   }
 }
 
-/** A number where it holds the integer exactly, else its digits. */
+/** Converts a BigInt to a Number if that is exact, and otherwise to a string. */
 function narrowed(big) {
   return big >= BigInt(Number.MIN_SAFE_INTEGER) && big <= BigInt(Number.MAX_SAFE_INTEGER)
     ? Number(big)

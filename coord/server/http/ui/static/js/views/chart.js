@@ -101,7 +101,7 @@ export class Chart {
     );
   }
 
-  /** One path for the line; a sample without a value breaks it, one between two such is a dot. */
+  /** Draws a series as one path. A missing value leaves a gap, and an isolated value becomes a dot. */
   line(read, index) {
     const series = `series-${index + 1}`;
     const values = this.samples.map((sample) => read(sample) ?? null);
@@ -158,7 +158,7 @@ export class Chart {
   }
 }
 
-/** A round number at or above `value`: 1, 2 or 5 with zeros. */
+/** Rounds `value` up to 1, 2 or 5 times a power of ten. */
 function nice(value) {
   if (value <= 0) return 1;
   const power = 10 ** Math.floor(Math.log10(value));

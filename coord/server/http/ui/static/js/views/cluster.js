@@ -1,4 +1,4 @@
-// The cluster: how it stands, who leads and who led before, how it performs, what a change would do.
+// The Cluster view: health, leader history, performance charts and previews of membership changes.
 
 import { badge, panel, table } from "/page/js/controls.js";
 import { h } from "/page/js/dom.js";

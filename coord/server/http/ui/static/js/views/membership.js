@@ -41,7 +41,7 @@ export class Membership {
     this.visit = new Visit();
   }
 
-  /** The cluster as it is now; asks again if the members are others. */
+  /** Takes the latest cluster status, and refreshes the preview if the members or the leader have changed. */
   renew(cluster) {
     this.cluster = cluster;
     const known = JSON.stringify([

@@ -1,5 +1,5 @@
-// A view that asks again every few seconds while it is in sight. An answer that cannot be had leaves
-// the last one on the screen.
+// A view that reloads every few seconds while it is displayed. After a failed request, the previous
+// data stays on the screen.
 
 import { problemBox } from "/page/js/controls.js";
 import { h, keepFocus, replace } from "/page/js/dom.js";
@@ -28,7 +28,7 @@ export class PollingView {
     } catch (problem) {
       this.problem = problem;
     }
-    // What somebody is reading with the keyboard, selecting or typing into stays as it is.
+    // A redraw would disturb a text selection or a focused form.
     if (!this.isBusy()) this.render();
     this.refreshLater(visit);
   }
@@ -55,7 +55,7 @@ export class PollingView {
   }
 }
 
-/** What scrolls by itself, by a name that it keeps: [[name, element]]. */
+/** The scrollable elements as [name, element], with names that stay the same across redraws. */
 function scrolled(root) {
   const within = [...root.querySelectorAll(".tall, .table-wrap")];
   const nameOf = (it) => `${it.closest("section")?.getAttribute("aria-label")} ${it.className}`;

@@ -22,12 +22,12 @@ const KINDS = {
 const PAGE = 100;
 const PAUSE_MS = 250;
 const RETRY_MS = 2000;
-/** The feed refuses a stream with more. */
+/** The server's limit on the directories of one stream. */
 const FOLLOWED_MAX = 200;
 
 /**
- * Finding them means to look at the whole tree: that is done when the view opens and when it is asked
- * for. From then on the feed tells which of those that were found have changed.
+ * Finding recipes requires a scan of the whole tree, so the view does not poll. After a scan, the
+ * feed reports which of the recipes that were found have changed.
  */
 export class ServicesView {
   constructor() {
@@ -137,8 +137,8 @@ export class ServicesView {
   }
 
   /**
-   * Hear of what was found, and first of what is shown. Contenders and members are children of their
-   * path, and a queue's items change the stat of one of its children.
+   * Subscribes to the recipes' paths, displayed ones first. That covers all changes: contenders and
+   * members are children of the path, and a queue's items change the stat of one of its children.
    */
   follow() {
     if (!this.isShown) return;

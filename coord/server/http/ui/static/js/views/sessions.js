@@ -197,7 +197,7 @@ function about(one, isOpen) {
   ]);
 }
 
-/** What happened to it, oldest first. */
+/** A session's timeline, oldest event first. */
 function story(one, isOpen) {
   const steps = [...changesOfLeader(one), ...attaches(one), ...(isOpen ? [] : silence(one))];
   steps.sort((a, b) => a.at - b.at);
@@ -222,7 +222,7 @@ function changesOfLeader({ leaders }) {
 function attaches(one) {
   const isCut = one.attaches[0]?.revision !== one.session;
   return one.attaches
-    .filter(({ revision }) => revision !== one.session) // The first is its opening.
+    .filter(({ revision }) => revision !== one.session) // The first attach opened the session.
     .map(({ wall_ms: at, address: from, revision }, index) => ({
       at,
       what: "reconnected",

@@ -46,7 +46,7 @@ export class TreeView {
     });
   }
 
-  /** Arrows pass over rows faster than nodes need to be read. */
+  /** Selects a row, but delays loading its znode so that arrow keys can skip rows without a request. */
   pick(path) {
     this.rows.tree.selected = path;
     this.rows.view.draw();
@@ -103,7 +103,7 @@ export class TreeView {
     if (this.isShown && this.node.node && this.node.node.revision < revision) this.node.load();
   }
 
-  /** The stream could not tell what was missed. */
+  /** Reloads the rows and the selected znode after the feed has lost changes. */
   onReset() {
     if (app.asOf !== null) return;
     this.rows.onReset();
