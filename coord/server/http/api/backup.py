@@ -37,11 +37,11 @@ async def backup(call: Call) -> web.StreamResponse:
 async def _taken(call: Call) -> SnapshotMeta:
     done: asyncio.Future[SnapshotMeta | BaseException] = asyncio.get_running_loop().create_future()
 
-    def tell(outcome: SnapshotMeta | BaseException) -> None:
+    def finish(outcome: SnapshotMeta | BaseException) -> None:
         if not done.done():
             done.set_result(outcome)
 
-    if not call.node.take_snapshot(tell):
+    if not call.node.take_snapshot(finish):
         raise LimitError("a snapshot is being taken or installed; retry later")
     try:
         async with asyncio.timeout(TAKEN_S):

@@ -35,7 +35,7 @@ from coord.server.http.context.calls import Call, Endpoint
 from coord.server.http.context.rights import require_operator
 from coord.tls.expiry import expiry_warnings
 
-LEADERS_TOLD_MAX: Final = 64
+LEADERS_LISTED_MAX: Final = 64
 _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {
     "add": fault_tolerance.added,
     "promote": fault_tolerance.promoted,
@@ -84,9 +84,9 @@ async def cluster(call: Call) -> web.StreamResponse:
             "advice": list(found.advice),
             "warnings": [
                 f"server {server}: {text}"
-                for server, told in statuses.items()
-                if told.get("tls")
-                for text in expiry_warnings(told["tls"], node.clock.wall_ms() / 1_000)
+                for server, report in statuses.items()
+                if report.get("tls")
+                for text in expiry_warnings(report["tls"], node.clock.wall_ms() / 1_000)
             ],
         },
         "digests_agree": _digests_agree(list(statuses.values())),
@@ -96,11 +96,11 @@ async def cluster(call: Call) -> web.StreamResponse:
 
 async def _statuses(call: Call) -> dict[int, dict[str, Any]]:
     async with call.caller() as caller:
-        return await call.services.gathering.statuses(caller)
+        return await call.services.member_statuses.statuses(caller)
 
 
 def _views(statuses: dict[int, dict[str, Any]]) -> list[NodeView]:
-    return [NodeView.of_status("", told) for told in statuses.values()]
+    return [NodeView.of_status("", report) for report in statuses.values()]
 
 
 def _seats(statuses: dict[int, dict[str, Any]]) -> list[Seat]:
@@ -129,7 +129,7 @@ def _member(
 
 def _own_status(status: dict[str, Any]) -> dict[str, Any]:
     """A member's status without the fields that the response gives for the whole cluster."""
-    return {name: told for name, told in status.items() if name not in {"members", "leaders"}}
+    return {name: value for name, value in status.items() if name not in {"members", "leaders"}}
 
 
 def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
@@ -139,15 +139,15 @@ def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
     same revision.
     """
     by_revision: dict[int, set[str]] = {}
-    told = 0
+    reported = 0
     for status in statuses:
         digest = status.get("digest")
         if digest:
-            told += 1
+            reported += 1
             by_revision.setdefault(digest["revision"], set()).add(digest["value"])
     if any(status["digest_alarm"] for status in statuses):
         return False
-    if told < 2 or len(by_revision) == told:
+    if reported < 2 or len(by_revision) == reported:
         return None
     return all(len(values) == 1 for values in by_revision.values())
 
@@ -156,18 +156,18 @@ def _leaders(statuses: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """One record per term, newest first, from the member with the most specific election reason."""
     best: dict[int, dict[str, Any]] = {}
     for status in statuses:
-        for told in status.get("leaders") or ():
-            known = best.get(told["term"])
-            if known is None or _rank(told) < _rank(known):
-                best[told["term"]] = dict(told)
-    return [best[term] for term in sorted(best, reverse=True)][:LEADERS_TOLD_MAX]
+        for record in status.get("leaders") or ():
+            known = best.get(record["term"])
+            if known is None or _rank(record) < _rank(known):
+                best[record["term"]] = dict(record)
+    return [best[term] for term in sorted(best, reverse=True)][:LEADERS_LISTED_MAX]
 
 
-def _rank(told: dict[str, Any]) -> tuple[int, int]:
-    reason = told["reason"]
+def _rank(record: dict[str, Any]) -> tuple[int, int]:
+    reason = record["reason"]
     return (
         ELECTION_REASONS.index(reason) if reason in ELECTION_REASONS else len(ELECTION_REASONS),
-        told["since_ms"],
+        record["since_ms"],
     )
 
 
@@ -223,7 +223,7 @@ async def _carry_out(call: Call, action: str, who: int) -> None:
 
 async def samples(call: Call) -> web.StreamResponse:
     """Get this server's recent per-second throughput and latency."""
-    return answer(call.services.samples.told())
+    return answer(call.services.samples.as_dict())
 
 
 _STRENGTH: Final = obj({"voters": COUNT, "majority": COUNT, "survives": INTEGER, "says": TEXT})

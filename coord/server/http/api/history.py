@@ -94,7 +94,7 @@ async def _rows(
 
 
 def _change(row: dict[str, Any]) -> dict[str, Any]:
-    told = {
+    fields = {
         "revision": row["revision"],
         "kind": row["kind"],
         "wall_ms": row["wall_ms"],
@@ -104,8 +104,8 @@ def _change(row: dict[str, Any]) -> dict[str, Any]:
         "stat": stat_or_none(row["stat"]),
     }
     if row["data"] is not None:
-        told.update(value_fields(row["data"]))
-    return told
+        fields.update(value_fields(row["data"]))
+    return fields
 
 
 def _users(who: Any) -> list[str]:

@@ -47,7 +47,7 @@ async def sign_in(call: Call) -> web.StreamResponse:
     identities = await call.services.authentication.verify(call.request, Auth("digest", credential))
     note_caller(call.request, identities, user)
     token, login = call.services.logins.begin(identities)
-    response = _told(call, login)
+    response = _login_response(call, login)
     response.set_cookie(
         COOKIE,
         token,
@@ -62,21 +62,21 @@ async def sign_in(call: Call) -> web.StreamResponse:
 
 async def who(call: Call) -> web.StreamResponse:
     """Get the signed-in user and the CSRF token that its writes must carry."""
-    return _told(call, call.services.logins.of(call.request))
+    return _login_response(call, call.services.logins.of(call.request))
 
 
 async def sign_out(call: Call) -> web.StreamResponse:
     """Forget the login."""
     call.services.logins.end(call.request)
-    response = _told(call, None)
+    response = _login_response(call, None)
     response.del_cookie(COOKIE, path=cookie_path(call.request), httponly=True, samesite="Strict")
     return response
 
 
-def _told(call: Call, login: Login | None) -> web.StreamResponse:
+def _login_response(call: Call, login: Login | None) -> web.StreamResponse:
     own = () if login is None else login.identities
     proven = call.services.authentication.with_certificate(call.request, own)
-    told: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "user": user_of(proven),
         "super": authorization.is_superuser(call.node.accounts.who(proven)),
         "verified": not is_anonymous(proven),
@@ -86,7 +86,7 @@ def _told(call: Call, login: Login | None) -> web.StreamResponse:
         "expires_ms": None if login is None else login.expires_ms,
         "possible": call.services.trust.is_confidential(call.request),
     }
-    return answer(told)
+    return answer(fields)
 
 
 ENDPOINTS: Final = (

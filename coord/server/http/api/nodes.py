@@ -171,9 +171,9 @@ async def get_acl(call: Call) -> web.StreamResponse:
         reply = await caller.ask(rq.GetAcl(path, int(level)))
         permissions = await current_permissions(call, path, caller.conn.identities_here)
     entries, stat = reply.body
-    told = list(acl_fields(entries)) if isinstance(entries, list) else Items(acl_fields(entries))
+    acl = list(acl_fields(entries)) if isinstance(entries, list) else Items(acl_fields(entries))
     return answer({
-        "path": path, "revision": reply.revision, "acl": told, "stat": stat_fields(stat),
+        "path": path, "revision": reply.revision, "acl": acl, "stat": stat_fields(stat),
         "permissions": permissions,
     })  # fmt: skip
 

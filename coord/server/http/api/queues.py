@@ -29,8 +29,8 @@ from coord.server.http.api.recipes import (
     FOUND_MAX,
     STEP_BYTES,
     Look,
-    looking,
     marked_kind,
+    read_endpoints,
     require_recipe,
 )
 from coord.server.http.backend.local_client import Caller
@@ -56,7 +56,7 @@ _SESSION: Final = int(ReadLevel.SESSION)
 """A session read is current enough, because it follows a linearizable read of the queue's mark."""
 
 
-def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
+def _describe(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     return {
         "path": path,
         "depth": (yield from _count(look, path, "items", ITEM)),
@@ -84,7 +84,7 @@ def _count(
 _QUEUE: Final = marked_kind(
     WORK_QUEUE,
     "queues",
-    _tell,
+    _describe,
     {"path": PATH, **dict.fromkeys(("depth", "claimed", "dead"), or_null(COUNT))},
 )
 
@@ -169,7 +169,7 @@ _LETTER: Final = obj({
 })  # fmt: skip
 
 ENDPOINTS: Final = (
-    *looking(_QUEUE, "Count a work queue's items, claims and dead letters"),
+    *read_endpoints(_QUEUE, "Count a work queue's items, claims and dead letters"),
     Endpoint(
         "GET",
         "/v1/dead-letters/{path}",

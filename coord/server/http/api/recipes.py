@@ -61,7 +61,7 @@ from coord.server.http.context.calls import Call, Endpoint
 FOUND_MAX: Final = 500
 LOOKED_MAX: Final = 20_000
 """Znodes that one request for a listing looks at."""
-WAITERS_TOLD_MAX: Final = 100
+WAITERS_LISTED_MAX: Final = 100
 NAMES_MAX: Final = 10_000
 """The most children that are listed for one recipe. Further waiters are not counted."""
 NAMES_AT_ONCE: Final = 2_000
@@ -88,7 +88,7 @@ class Kind(NamedTuple):
     mark_bytes: Container[int]
     """The lengths that its mark can have. A listing reads no other values."""
     is_mark: Callable[[bytes], bool]
-    tell: Callable[[Look, str], Steps[dict[str, Any] | None]]
+    describe: Callable[[Look, str], Steps[dict[str, Any] | None]]
     """Describes the recipe at a path; None if it is gone or no longer readable."""
     schema: dict[str, Schema]
 
@@ -112,8 +112,8 @@ async def _listed(call: Call, kind: Kind) -> web.StreamResponse:
                 if stat.num_children > FEW_CHILDREN:
                     yield  # The walk has just read a page.
                 yield from call.node.reader.load_acl(path)
-                if look.is_marked(path) and (told := (yield from kind.tell(look, path))):
-                    found.append(told)
+                if look.is_marked(path) and (recipe := (yield from kind.describe(look, path))):
+                    found.append(recipe)
                     is_full |= len(found) >= limit or look.size >= STEP_BYTES
                     yield
             return is_full
@@ -238,19 +238,19 @@ class Look:
         queue = queue_of(listed[0])
         yield from self._load(join(path, HOLDER))
         holder, is_held = self._holder(path), self.exists(join(path, HOLDER))
-        told = []
-        for name in queue[: WAITERS_TOLD_MAX + 1]:
+        entries = []
+        for name in queue[: WAITERS_LISTED_MAX + 1]:
             if child := (yield from self.child(path, name)):
-                told.append(entry_of(*child))  # noqa: PERF401 - a comprehension cannot pause
+                entries.append(entry_of(*child))  # noqa: PERF401 - a comprehension cannot pause
         # A stray znode is persistent, so it has no session.
         not_waiting = {0, holder["session"] if holder else 0}
-        waiters = [it for it in told if it["session"] not in not_waiting]
+        waiters = [it for it in entries if it["session"] not in not_waiting]
         return {
             "path": path,
             "held": is_held,
             "holder": holder,
-            "waiters": waiters[:WAITERS_TOLD_MAX],
-            "waiting": len(queue) - (len(told) - len(waiters)),
+            "waiters": waiters[:WAITERS_LISTED_MAX],
+            "waiting": len(queue) - (len(entries) - len(waiters)),
         }
 
     def group(self, path: str) -> Steps[dict[str, Any] | None]:
@@ -353,11 +353,11 @@ async def _one(call: Call, kind: Kind) -> web.StreamResponse:
         await call.take_turn()
         await call.load_acl(path)
         look = Look(call, caller.conn.identities_here, kind)
-        told = await call.run(kind.tell(look, path)) if look.is_marked(path) else None
-        if told is None:
+        recipe = await call.run(kind.describe(look, path)) if look.is_marked(path) else None
+        if recipe is None:
             raise NoNodeError(f"no {kind.noun} exists at {path}")
     await look.add_members(call)
-    return answer({"revision": look.revision, **told})
+    return answer({"revision": look.revision, **recipe})
 
 
 # --- joining and leaving ------------------------------------------------------------------------
@@ -375,8 +375,8 @@ async def _acquire(call: Call, kind: str) -> web.StreamResponse:
         found = await queue.acquire(wait_ms / 1_000, lambda: call.request.transport is None)
     if isinstance(found, Grant):
         return answer({"granted": True, "path": path, "guard": found.guard, "token": found.token})
-    told = {"granted": False, "path": path, "place": found.name, "before": found.before}
-    return answer(told, 202)
+    fields = {"granted": False, "path": path, "place": found.name, "before": found.before}
+    return answer(fields, 202)
 
 
 async def _release(call: Call, kind: str) -> web.StreamResponse:
@@ -474,18 +474,18 @@ _QUERY: Final = {"under": PATH, "after": TEXT, "limit": number(1, FOUND_MAX)}
 def marked_kind(
     noun: str,
     word: str,
-    tell: Callable[[Look, str], Steps[dict[str, Any] | None]],
+    describe: Callable[[Look, str], Steps[dict[str, Any] | None]],
     schema: dict[str, Schema],
 ) -> Kind:
     """A kind whose recipes all have the same mark."""
     mark = MARK_PREFIX + noun.encode()
-    return Kind(noun, word, (len(mark),), lambda data: data == mark, tell, schema)
+    return Kind(noun, word, (len(mark),), lambda data: data == mark, describe, schema)
 
 
 SERVICE: Final = marked_kind("group", "services", Look.group, _GROUP)
 
 
-def looking(kind: Kind, says: str) -> tuple[Endpoint, ...]:
+def read_endpoints(kind: Kind, says: str) -> tuple[Endpoint, ...]:
     """The endpoints that list recipes and get one. ``says`` describes the latter."""
     return (
         Endpoint(
@@ -514,7 +514,7 @@ def looking(kind: Kind, says: str) -> tuple[Endpoint, ...]:
 def _lock_endpoints(kind: str) -> tuple[Endpoint, ...]:
     path = f"/v1/{kind}s/{{path}}"
     return (
-        *looking(
+        *read_endpoints(
             marked_kind(kind, f"{kind}s", Look.lock_queue, _LOCK_QUEUE),
             f"Get the {kind}'s holder and queue",
         ),
@@ -542,7 +542,7 @@ def _lock_endpoints(kind: str) -> tuple[Endpoint, ...]:
 ENDPOINTS: Final = (
     *_lock_endpoints("lock"),
     *_lock_endpoints("election"),
-    *looking(SERVICE, "Get a service's members"),
+    *read_endpoints(SERVICE, "Get a service's members"),
     Endpoint(
         "POST",
         "/v1/services/{path}",

@@ -216,12 +216,12 @@ async def begin(call: Call) -> web.StreamResponse:
         raise BadArgumentsError(f"client must be at most {CLIENT_BYTES_MAX} bytes")
     caller = await call.services.callers.new_lease(call.asked, client, timeout_ms)
     session = caller.conn.session
-    told = {
+    fields = {
         "session": session,
         "handle": handle_of(session, caller.secret),
         "timeout_ms": caller.conn.timeout_ms,
     }
-    return answer(told, 201)
+    return answer(fields, 201)
 
 
 async def keep_alive(call: Call) -> web.StreamResponse:
@@ -229,12 +229,12 @@ async def keep_alive(call: Call) -> web.StreamResponse:
     session = _own_session(call)
     async with call.caller() as caller:
         await caller.ask(rq.Ping())
-        told = {
+        fields = {
             "session": session,
             "timeout_ms": caller.conn.timeout_ms,
             "last_sequence": caller.conn.next_seq - 1,
         }
-    return answer(told)
+    return answer(fields)
 
 
 async def end(call: Call) -> web.StreamResponse:

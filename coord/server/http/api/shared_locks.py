@@ -18,7 +18,14 @@ from coord.model.recipes import (
     queue_of,
 )
 from coord.model.steps import Steps
-from coord.server.http.api.recipes import ENTRY, WAITERS_TOLD_MAX, Kind, Look, entry_of, looking
+from coord.server.http.api.recipes import (
+    ENTRY,
+    WAITERS_LISTED_MAX,
+    Kind,
+    Look,
+    entry_of,
+    read_endpoints,
+)
 from coord.server.http.common.schemas import COUNT, INTEGER, PATH, array, obj, one_of, or_null
 
 _DIGITS_MAX: Final = 20
@@ -27,7 +34,7 @@ _READ_WRITE_LOCK: Final = MARK_PREFIX + READ_WRITE_LOCK.encode()
 _MARK: Final = re.compile(rb"%b|%b(\d{1,%d})" % (_READ_WRITE_LOCK, _SEMAPHORE, _DIGITS_MAX))
 
 
-def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
+def _describe(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     found = look.read(path)
     mark = _MARK.fullmatch(found[0]) if found else None
     if mark is None or (listed := (yield from look.names(path))) is None:
@@ -35,7 +42,7 @@ def _tell(look: Look, path: str) -> Steps[dict[str, Any] | None]:
     permits = int(mark[1]) if mark[1] else None
     queue = queue_of(listed[0])
     # A stray znode is persistent, and clients pass over it.
-    first = yield from _entries(look, path, queue[:WAITERS_TOLD_MAX], permits)
+    first = yield from _entries(look, path, queue[:WAITERS_LISTED_MAX], permits)
     strays = {it["name"] for it in first if not it["session"]}
     queue = [name for name in queue if name not in strays]
     # Contenders are admitted in order, so the holders are the start of the queue.
@@ -58,7 +65,7 @@ def _entries(
     look: Look, path: str, names: list[str], permits: int | None
 ) -> Steps[list[dict[str, Any]]]:
     entries = []
-    for name in names[:WAITERS_TOLD_MAX]:
+    for name in names[:WAITERS_LISTED_MAX]:
         if child := (yield from look.child(path, name)):
             side = "read" if name.startswith(READER) else "write"
             entries.append({**entry_of(*child), "side": side if permits is None else None})
@@ -71,7 +78,7 @@ _SHARED_LOCK: Final = Kind(
     "shared-locks",
     {len(_READ_WRITE_LOCK), *range(len(_SEMAPHORE) + 1, len(_SEMAPHORE) + _DIGITS_MAX + 1)},
     lambda data: _MARK.fullmatch(data) is not None,
-    _tell,
+    _describe,
     {
         "path": PATH,
         "permits": or_null(INTEGER),
@@ -82,4 +89,6 @@ _SHARED_LOCK: Final = Kind(
     },
 )
 
-ENDPOINTS: Final = looking(_SHARED_LOCK, "Get a semaphore's or read-write lock's holders and queue")
+ENDPOINTS: Final = read_endpoints(
+    _SHARED_LOCK, "Get a semaphore's or read-write lock's holders and queue"
+)

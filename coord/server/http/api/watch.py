@@ -78,11 +78,11 @@ async def watch(call: Call) -> web.StreamResponse:
     feed = Feed(lambda: call.request.transport is None)
     services.feeds.add(feed)
     try:
-        async with services.callers.of_its_own(call.asked, "http watch") as caller:
+        async with services.callers.dedicated(call.asked, "http watch") as caller:
             caller.on_end, feed.on_congested = feed.end, caller.set_congested
             history = call.node.event_history
             first = await _establish(caller, feed, wanted, history)
-            return await _tell(call, caller, feed, _Teller(wanted, history), first)
+            return await _stream(call, caller, feed, _EventEncoder(wanted, history), first)
     finally:
         services.feeds.discard(feed)
         feed.close()
@@ -116,14 +116,14 @@ async def _establish(caller: Caller, feed: Feed, wanted: Wanted, history: int) -
         _, reply = await caller.listen(wanted.request(), feed.push)
     except CompactedError as error:
         _, reply = await caller.listen(wanted._replace(resume=None).request(), feed.push)
-        told = {"revision": reply.revision, "detail": str(error)}
-        return _message("compacted", told, (history, reply.revision))
+        fields = {"revision": reply.revision, "detail": str(error)}
+        return _message("compacted", fields, (history, reply.revision))
     revision = reply.revision if wanted.resume is None else wanted.resume[1]
     return _message("open", {"revision": revision}, (history, revision))
 
 
-async def _tell(
-    call: Call, caller: Caller, feed: Feed, teller: _Teller, first: bytes
+async def _stream(
+    call: Call, caller: Caller, feed: Feed, encoder: _EventEncoder, first: bytes
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
     await response.prepare(call.request)
@@ -134,13 +134,13 @@ async def _tell(
             try:
                 pushes = await feed.next()
             except CoordError as error:
-                told = {"code": word_of(type(error)), "detail": str(error)}
-                await send(call.request, response, _message("end", told))
+                fields = {"code": word_of(type(error)), "detail": str(error)}
+                await send(call.request, response, _message("end", fields))
                 return response
             messages, scheduler = [] if pushes else [b":\n\n"], call.node.scheduler
             for push in pushes:
                 await call.take_turn()
-                message = await teller.message(caller, feed, push)
+                message = await encoder.message(caller, feed, push)
                 if isinstance(message, bytes):
                     messages.append(message)
                     continue
@@ -155,7 +155,7 @@ async def _tell(
     return response
 
 
-class _Teller:
+class _EventEncoder:
     """Encodes the pushes of one watch as server-sent events."""
 
     def __init__(self, wanted: Wanted, history: int) -> None:
@@ -176,10 +176,10 @@ class _Teller:
             return _message("bookmark", {"revision": push.revision}, at)
         if len(push.changes) == 1 and len(push.changes[0].data or b"") <= SHARED_BYTES_MAX:
             return _shared_message(push.revision, push.changes, at)
-        told = _changes(push.revision, push.changes)
-        if room_after(told, CHUNK_WEIGHT) >= 0:
-            return _message("change", told, at)
-        return chain([_head("change", at)], chunks_of(told), [b"\n\n"])
+        fields = _changes(push.revision, push.changes)
+        if room_after(fields, CHUNK_WEIGHT) >= 0:
+            return _message("change", fields, at)
+        return chain([_head("change", at)], chunks_of(fields), [b"\n\n"])
 
 
 def _changes(revision: int, changes: tuple[Change, ...]) -> dict[str, Any]:
@@ -194,15 +194,15 @@ def _shared_message(revision: int, changes: tuple[Change, ...], at: Resume | Non
 
 def _change(change: Change) -> dict[str, Any]:
     """The JSON form of a change. It includes the value only if the watch asked for values."""
-    told: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "kind": KINDS[change.kind],
         "path": change.path,
         "stat": stat_or_none(change.stat),
         "previous": stat_or_none(change.prev_stat),
     }
     if change.data is not None:
-        told.update(value_fields(change.data))
-    return told
+        fields.update(value_fields(change.data))
+    return fields
 
 
 def _message(event: str, data: dict[str, Any], at: Resume | None = None) -> bytes:

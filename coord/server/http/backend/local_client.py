@@ -135,7 +135,7 @@ class Caller:
         """Called once, when the connection ends."""
         self.used_s = 0.0
         """When a request last asked for this caller, on the loop's clock."""
-        self.standing = asyncio.Lock()
+        self.contender_lock = asyncio.Lock()
         """Held while a contender is looked for or created: a session has one in each queue."""
         self.users = 0
         """Requests that are using it."""

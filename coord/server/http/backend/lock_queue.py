@@ -121,7 +121,7 @@ class LockQueue:
         await self._steps.claim(PARENTS_MAX)
 
     async def _try(self) -> Grant | QueuePosition:
-        async with self._caller.standing:
+        async with self._caller.contender_lock:
             own = await self._own()
             if HOLDER in own:
                 return await self._held()
@@ -186,7 +186,7 @@ class LockQueue:
     async def leave(self) -> bool:
         """Release the lock or leave the queue, and return whether it was held. Raises
         CoordError."""
-        async with self._caller.standing:
+        async with self._caller.contender_lock:
             return await self._leave()
 
     async def _leave(self) -> bool:

@@ -17,7 +17,7 @@ FRESH_S: Final = 0.5
 """How long the collected statuses are cached."""
 
 
-class Gathering:
+class MemberStatuses:
     """Caches the members' statuses, so that concurrent requests share one round of queries."""
 
     def __init__(self, node: NodeAccess) -> None:
@@ -45,9 +45,9 @@ class Gathering:
         answers = await asyncio.gather(*(self._ask(caller, other) for other in others))
         found = {int(node.id): node.statistics().as_dict()}
         found.update({
-            int(other): told
-            for other, told in zip(others, answers, strict=True)
-            if told is not None
+            int(other): status
+            for other, status in zip(others, answers, strict=True)
+            if status is not None
         })  # fmt: skip
         return found
 

@@ -68,7 +68,7 @@ class Callers:
             caller.used_s = _now_s()
 
     @asynccontextmanager
-    async def of_its_own(self, asked: Asked, client: str) -> AsyncIterator[Caller]:
+    async def dedicated(self, asked: Asked, client: str) -> AsyncIterator[Caller]:
         """A caller for one request alone, whose session ends with it. Raises CoordError."""
         if len(self._own) >= CALLERS_MAX:
             raise LimitError(f"too many streaming requests on this server (limit {CALLERS_MAX})")

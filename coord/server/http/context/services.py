@@ -10,7 +10,7 @@ from aiohttp import web
 
 from coord.model.errors import NotReadyError
 from coord.server.http.backend.as_of import Pasts
-from coord.server.http.backend.member_status import Gathering
+from coord.server.http.backend.member_status import MemberStatuses
 from coord.server.http.backend.pool import Callers
 from coord.server.http.common.logins import Logins
 from coord.server.http.common.trust import Trust
@@ -36,7 +36,7 @@ class Services:
         self.node = node
         self.trust = Trust(trusted, loopback=node.settings.trust_loopback)
         self.callers = Callers(node)
-        self.gathering = Gathering(node)
+        self.member_statuses = MemberStatuses(node)
         self.samples = Samples(node)
         self.pasts = Pasts(node)
         self.logins = Logins(node.clock, self.is_current)

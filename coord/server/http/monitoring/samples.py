@@ -84,6 +84,6 @@ class Samples:
             tuple(map(sum, zip(_NONE, *(it.counts for it in timed), strict=True))),
         )
 
-    def told(self) -> dict[str, Any]:
+    def as_dict(self) -> dict[str, Any]:
         """The body of /v1/samples, with the oldest sample first."""
         return {"interval_ms": INTERVAL_MS, "samples": list(self._kept)}

@@ -119,7 +119,7 @@ class Feed:
         self._listeners: dict[Listener, None] = {}
         self._joining = 0
         self._task: asyncio.Task[None] | None = None
-        self._told = Token(0, 0)
+        self._sent = Token(0, 0)
         self._pulse = b""
         self._quiet_s = 0.0
 
@@ -141,7 +141,7 @@ class Feed:
                 return
             changed = self._missed(since)
         if not self._listeners:
-            self._told = self._now()
+            self._sent = self._now()
             self._pulse = b""
         self._listeners[listener] = None
         now = self._now()
@@ -219,9 +219,9 @@ class Feed:
 
     def _start_over(self) -> None:
         """Send every page a reset event, which makes it reload what it shows."""
-        self._told = self._now()
+        self._sent = self._now()
         for listener in self._listeners:
-            self._put(listener, _reset(self._told))
+            self._put(listener, _reset(self._sent))
 
     @property
     def tick_s(self) -> float:
@@ -238,14 +238,14 @@ class Feed:
 
         A page that joins between two steps is skipped, because it catches up when it joins.
         """
-        told, now = self._told, self._now()
+        sent, now = self._sent, self._now()
         listeners = tuple(self._listeners)
         news = None
-        if now != told:
+        if now != sent:
             changed = None
-            if now.history == told.history:
-                changed = yield from gather_steps(self._node.reader, told.revision, now.revision)
-            self._told = now
+            if now.history == sent.history:
+                changed = yield from gather_steps(self._node.reader, sent.revision, now.revision)
+            self._sent = now
             news = _News(self._node.reader, ReadChecks(self._node), changed, now)
         pulse = self._next_pulse()
         for at, listener in enumerate(listeners):
@@ -404,8 +404,8 @@ class _News:
             return b""
         message = self._messages.get(views)
         if message is None:
-            told = ",".join(f"{json.dumps(view.path)}:{self._of(view)}" for view in views)
-            body = f'{{"revision":{self._now.revision},"dirs":{{{told}}}}}'
+            dirs = ",".join(f"{json.dumps(view.path)}:{self._of(view)}" for view in views)
+            body = f'{{"revision":{self._now.revision},"dirs":{{{dirs}}}}}'
             message = self._messages[views] = _frame("changes", self._now, body)
         return message
 
@@ -442,10 +442,10 @@ class _News:
         reader, path = self._reader, view.path
         names = view.protected if view.is_partial else self._names(path)
         is_many = len(names) > ENTRIES_MAX
-        told = () if is_many else [name for name in names if name not in view.protected]
+        with_stat = () if is_many else [name for name in names if name not in view.protected]
         return {
             "stat": _stat(reader.stat(path)),
-            "entries": [[name, _stat(reader.stat(join(path, name)))] for name in told],
+            "entries": [[name, _stat(reader.stat(join(path, name)))] for name in with_stat],
             "names": names if is_many else view.protected,
             "more": self._changed is None,
             **({"partial": True} if view.is_partial else {}),

@@ -28,9 +28,9 @@ async def test_the_cluster_of_one(api: Api) -> None:
 async def test_who_was_removed_a_moment_ago_is_left_out(api: Api) -> None:
     """The members' answers are kept for a while, and still tell of it."""
     await api.get("/v1/cluster")
-    gathering = api.server.services.gathering
-    gathering._found_s = math.inf
-    seats = gathering._found[1]["members"]
+    member_statuses = api.server.services.member_statuses
+    member_statuses._found_s = math.inf
+    seats = member_statuses._found[1]["members"]
     seats.append({**seats[0], "id": 2})
     assert [each["id"] for each in (await api.get("/v1/cluster"))["members"]] == [1]
 
@@ -77,12 +77,12 @@ async def test_latencies_are_those_of_reads_and_writes(api: Api) -> None:
     for kind in (rq.Ping, rq.Admin):
         traffic.by_kind.setdefault(kind, Histogram(LATENCY_BOUNDS_MS)).observe(900)
     samples.take()
-    told = samples.told()["samples"][-1]
+    told = samples.as_dict()["samples"][-1]
     assert [told[name] for name in told if name.startswith("latency")] == [None] * 3
     for ms in (2, 4):
         traffic.by_kind.setdefault(rq.Get, Histogram(LATENCY_BOUNDS_MS)).observe(ms)
     samples.take()
-    told = samples.told()["samples"][-1]
+    told = samples.as_dict()["samples"][-1]
     assert (told["latency_ms"], told["latency_p50_ms"], told["latency_p99_ms"]) == (3, 2, 5)
 
 

@@ -42,7 +42,7 @@ BOUNDS = {
         history.CHANGES_MAX,
         recipes.FOUND_MAX,
     ),
-    "Waiters or holders listed": (recipes.WAITERS_TOLD_MAX,),
+    "Waiters or holders listed": (recipes.WAITERS_LISTED_MAX,),
     "Members listed per service": (recipes.FOUND_MAX,),
     "Page of recipes or letters": (f"{recipes.STEP_BYTES // MIB} MiB",),
     "Ephemeral znodes listed per session": (sessions.EPHEMERALS_LISTED_MAX,),

@@ -184,7 +184,7 @@ async def test_the_web_ui_agrees(scene, api, monkeypatch):
     async def statuses(_caller):
         return scene.statuses
 
-    monkeypatch.setattr(api.server.services.gathering, "statuses", statuses)
+    monkeypatch.setattr(api.server.services.member_statuses, "statuses", statuses)
     found = (await api.get("/v1/cluster"))["diagnosis"]
 
     assert (found["serving"], found["healthy"]) == (True, False)
@@ -206,7 +206,7 @@ async def test_the_faulty_server_counts_one_end_of_each_link(api, monkeypatch, l
         first = told(1, (1, *linked), link_faults=list(map(asdict, broken)))
         return {1: first} | {n: told(n, (1, 2, 3), leader=3) for n in linked}
 
-    monkeypatch.setattr(api.server.services.gathering, "statuses", statuses)
+    monkeypatch.setattr(api.server.services.member_statuses, "statuses", statuses)
     monkeypatch.setattr(NodeAccess, "members", members)
     monkeypatch.setattr(NodeAccess, "is_linked", lambda _self, server: server in linked)
     page = await api.get("/v1/cluster")

@@ -265,7 +265,7 @@ async def test_a_revision_larger_than_the_buffer_arrives_whole(api, monkeypatch)
 
 async def test_streams_take_turns_to_render_their_pushes(api, monkeypatch):
     """Otherwise all streams would render a long push in one iteration."""
-    rendered_in, message = [], watch._Teller.message
+    rendered_in, message = [], watch._EventEncoder.message
 
     def counted(*arguments):
         rendered_in.append(api.iteration)
@@ -275,7 +275,7 @@ async def test_streams_take_turns_to_render_their_pushes(api, monkeypatch):
         streams = [await stack.enter_async_context(watching(api, "a")) for _ in range(5)]
         for stream in streams:
             await stream.next()
-        monkeypatch.setattr(watch._Teller, "message", counted)
+        monkeypatch.setattr(watch._EventEncoder, "message", counted)
         api.slow_down()
         await api.post("/v1/nodes/a", {})
         for stream in streams:

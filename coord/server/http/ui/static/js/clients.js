@@ -22,10 +22,10 @@ export function withClientName(session, show) {
     clearedAt = performance.now();
   }
   const id = BigInt(session);
-  const tell = (name) => name && show(shortened(name));
-  if (names.has(id)) return void tell(names.get(id));
+  const notify = (name) => name && show(shortened(name));
+  if (names.has(id)) return void notify(names.get(id));
   if (!waiting.size) queueMicrotask(lookUp);
-  waiting.set(id, [...(waiting.get(id) ?? []), tell]);
+  waiting.set(id, [...(waiting.get(id) ?? []), notify]);
 }
 
 export function shortened(name) {
@@ -59,8 +59,8 @@ async function lookUp() {
   } catch {
     return; // The ids stay as they are, and the next view asks again.
   }
-  for (const [id, tellers] of asked) {
+  for (const [id, callbacks] of asked) {
     names.set(id, found.get(id) ?? "");
-    for (const tell of tellers) tell(found.get(id));
+    for (const notify of callbacks) notify(found.get(id));
   }
 }

@@ -151,10 +151,10 @@ export class Chart {
         visibility: event ? "visible" : "hidden",
       });
     const newest = this.samples[last];
-    const told = this.series.map(
+    const readings = this.series.map(
       ({ name, read }) => `${name} ${newest && read(newest) !== null ? this.show(read(newest)) : "unknown"}`,
     );
-    setAttributes(this.plot, { "aria-label": `${this.label}, newest sample: ${told.join(", ")}` });
+    setAttributes(this.plot, { "aria-label": `${this.label}, newest sample: ${readings.join(", ")}` });
   }
 }
 
