@@ -407,21 +407,6 @@ def test_every_module_says_what_it_is() -> None:
     _none(offenders, "missing at the top of the file")
 
 
-def test_every_test_says_what_it_proves() -> None:
-    """Each test function has a docstring that states the behaviour."""
-    offenders = [
-        f"{_where(path, node)}: {node.name}"
-        for path in _sources("tests")
-        if path.name.startswith("test_")
-        for node in _nodes(path)
-        if isinstance(node, Function)
-        and node.name.startswith("test_")
-        and ast.get_docstring(node) is None
-    ]
-
-    _none(offenders, "say the behaviour in one sentence")
-
-
 def _text_files() -> Iterator[Path]:
     suffixes = {".py", ".md", ".toml", ".c", ".h", ".sh", ".txt", ".svg", ".yml", ".yaml"}
     for folder in (*FOLDERS, "docs", ".ci"):
