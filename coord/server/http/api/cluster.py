@@ -35,7 +35,7 @@ from coord.server.http.context.calls import Call, Endpoint
 from coord.server.http.context.rights import require_operator
 from coord.tls.expiry import expiry_warnings
 
-LEADERS_TOLD_MAX: Final = 64
+LEADERS_LISTED_MAX: Final = 64
 _EFFECTS: Final[dict[str, Callable[[Sequence[Seat], int], Effect]]] = {
     "add": fault_tolerance.added,
     "promote": fault_tolerance.promoted,
@@ -51,7 +51,7 @@ async def status(call: Call) -> web.StreamResponse:
 
 
 async def cluster(call: Call) -> web.StreamResponse:
-    """All members, with what those say that answered."""
+    """Describe the cluster, including the status of each member that responded."""
     statuses = await _statuses(call)
     found = diagnose(_views(statuses))
     node = call.node
@@ -72,7 +72,7 @@ async def cluster(call: Call) -> web.StreamResponse:
             _member(today[seat["id"]], seat, statuses)
             | {"unfit": seat["id"] in found.unfit, "ready": seat["id"] in ready}
             for seat in own["members"]
-            if seat["id"] in today  # What was gathered a moment ago may tell of others.
+            if seat["id"] in today  # The cached status may list a removed member.
         ],
         "waiting": [{"id": int(it.id), "peer": it.peer} for it in node.waiting_to_join()],
         "fault_tolerance": _strength_fields(fault_tolerance.strength(seats)),
@@ -84,9 +84,9 @@ async def cluster(call: Call) -> web.StreamResponse:
             "advice": list(found.advice),
             "warnings": [
                 f"server {server}: {text}"
-                for server, told in statuses.items()
-                if told.get("tls")
-                for text in expiry_warnings(told["tls"], node.clock.wall_ms() / 1_000)
+                for server, report in statuses.items()
+                if report.get("tls")
+                for text in expiry_warnings(report["tls"], node.clock.wall_ms() / 1_000)
             ],
         },
         "digests_agree": _digests_agree(list(statuses.values())),
@@ -96,15 +96,15 @@ async def cluster(call: Call) -> web.StreamResponse:
 
 async def _statuses(call: Call) -> dict[int, dict[str, Any]]:
     async with call.caller() as caller:
-        return await call.services.gathering.statuses(caller)
+        return await call.services.member_statuses.statuses(caller)
 
 
 def _views(statuses: dict[int, dict[str, Any]]) -> list[NodeView]:
-    return [NodeView.of_status("", told) for told in statuses.values()]
+    return [NodeView.of_status("", report) for report in statuses.values()]
 
 
 def _seats(statuses: dict[int, dict[str, Any]]) -> list[Seat]:
-    """The leader vouches for a member that this server cannot ask."""
+    """The members' states, using the leader's view of any that this server cannot reach."""
     return seats_of(_views(statuses), believe_links=True)
 
 
@@ -128,42 +128,46 @@ def _member(
 
 
 def _own_status(status: dict[str, Any]) -> dict[str, Any]:
-    """Without what stands elsewhere in the answer."""
-    return {name: told for name, told in status.items() if name not in {"members", "leaders"}}
+    """A member's status without the fields that the response gives for the whole cluster."""
+    return {name: value for name, value in status.items() if name not in {"members", "leaders"}}
 
 
 def _digests_agree(statuses: Sequence[dict[str, Any]]) -> bool | None:
-    """Of samples of the same revision; None if no two members have told one."""
+    """Whether the members' digests of the same revision are equal.
+
+    A digest alarm always gives False. Otherwise the result is None if no two members reported the
+    same revision.
+    """
     by_revision: dict[int, set[str]] = {}
-    told = 0
+    reported = 0
     for status in statuses:
         digest = status.get("digest")
         if digest:
-            told += 1
+            reported += 1
             by_revision.setdefault(digest["revision"], set()).add(digest["value"])
     if any(status["digest_alarm"] for status in statuses):
         return False
-    if told < 2 or len(by_revision) == told:
+    if reported < 2 or len(by_revision) == reported:
         return None
     return all(len(values) == 1 for values in by_revision.values())
 
 
 def _leaders(statuses: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """One line for each term, by whoever knows most of why it began; newest first."""
+    """One record per term, newest first, from the member with the most specific election reason."""
     best: dict[int, dict[str, Any]] = {}
     for status in statuses:
-        for told in status.get("leaders") or ():
-            known = best.get(told["term"])
-            if known is None or _rank(told) < _rank(known):
-                best[told["term"]] = dict(told)
-    return [best[term] for term in sorted(best, reverse=True)][:LEADERS_TOLD_MAX]
+        for record in status.get("leaders") or ():
+            known = best.get(record["term"])
+            if known is None or _rank(record) < _rank(known):
+                best[record["term"]] = dict(record)
+    return [best[term] for term in sorted(best, reverse=True)][:LEADERS_LISTED_MAX]
 
 
-def _rank(told: dict[str, Any]) -> tuple[int, int]:
-    reason = told["reason"]
+def _rank(record: dict[str, Any]) -> tuple[int, int]:
+    reason = record["reason"]
     return (
         ELECTION_REASONS.index(reason) if reason in ELECTION_REASONS else len(ELECTION_REASONS),
-        told["since_ms"],
+        record["since_ms"],
     )
 
 
@@ -177,7 +181,7 @@ def _strength_fields(strength: Strength) -> dict[str, Any]:
 
 
 async def change(call: Call) -> web.StreamResponse:
-    """Change the membership or who leads; a dry run only says what that would do."""
+    """Change the membership or transfer leadership. A dry run only reports the effect."""
     body = await call.json()
     action, who = member(body, "action", str), member(body, "member", int)
     dry_run, force = member(body, "dry_run", bool, False), member(body, "force", bool, False)
@@ -218,8 +222,8 @@ async def _carry_out(call: Call, action: str, who: int) -> None:
 
 
 async def samples(call: Call) -> web.StreamResponse:
-    """The last minutes, second by second."""
-    return answer(call.services.samples.told())
+    """Get this server's recent per-second throughput and latency."""
+    return answer(call.services.samples.as_dict())
 
 
 _STRENGTH: Final = obj({"voters": COUNT, "majority": COUNT, "survives": INTEGER, "says": TEXT})

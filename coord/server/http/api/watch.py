@@ -40,10 +40,10 @@ if TYPE_CHECKING:
 
 WATCHES_MAX: Final = 128
 STREAM_S: Final = 3_600.0
-"""After so long a stream ends and its client resumes, with the rights that it has by then."""
+"""A stream ends after this time, so that its client is authorized again when it resumes."""
 PACE_S: Final = 0.05
-"""After a write, what happens meanwhile gathers for the next: a busy tree costs a watch twenty
-writes a second, not thousands."""
+"""The pause after each socket write. It batches events, so that a busy tree costs a watch about
+twenty writes a second instead of thousands."""
 RETRY_MS: Final = 1_000
 _HISTORY_MAX: Final = 2**64 - 1
 
@@ -51,7 +51,7 @@ Resume = tuple[int, int]
 
 
 class Wanted(NamedTuple):
-    """What is watched, and after what."""
+    """A watch's arguments, including the position from which it resumes."""
 
     path: str
     mode: StreamMode
@@ -59,12 +59,12 @@ class Wanted(NamedTuple):
     resume: Resume | None
 
     def request(self) -> rq.Watch:
-        """As the gateway takes it."""
+        """Build the watch request for the gateway."""
         return rq.Watch(self.path, int(self.mode), self.values, self.resume)
 
 
 async def watch(call: Call) -> web.StreamResponse:
-    """Tell what happens until the client goes or the node stops."""
+    """Stream changes until the client disconnects, the watch ends or STREAM_S has passed."""
     wanted = _wanted(call)
     services = call.services
     for gone in [it for it in services.feeds if it.is_abandoned()]:
@@ -78,11 +78,11 @@ async def watch(call: Call) -> web.StreamResponse:
     feed = Feed(lambda: call.request.transport is None)
     services.feeds.add(feed)
     try:
-        async with services.callers.of_its_own(call.asked, "http watch") as caller:
+        async with services.callers.dedicated(call.asked, "http watch") as caller:
             caller.on_end, feed.on_congested = feed.end, caller.set_congested
             history = call.node.event_history
             first = await _establish(caller, feed, wanted, history)
-            return await _tell(call, caller, feed, _Teller(wanted, history), first)
+            return await _stream(call, caller, feed, _EventEncoder(wanted, history), first)
     finally:
         services.feeds.discard(feed)
         feed.close()
@@ -116,14 +116,14 @@ async def _establish(caller: Caller, feed: Feed, wanted: Wanted, history: int) -
         _, reply = await caller.listen(wanted.request(), feed.push)
     except CompactedError as error:
         _, reply = await caller.listen(wanted._replace(resume=None).request(), feed.push)
-        told = {"revision": reply.revision, "detail": str(error)}
-        return _message("compacted", told, (history, reply.revision))
+        fields = {"revision": reply.revision, "detail": str(error)}
+        return _message("compacted", fields, (history, reply.revision))
     revision = reply.revision if wanted.resume is None else wanted.resume[1]
     return _message("open", {"revision": revision}, (history, revision))
 
 
-async def _tell(
-    call: Call, caller: Caller, feed: Feed, teller: _Teller, first: bytes
+async def _stream(
+    call: Call, caller: Caller, feed: Feed, encoder: _EventEncoder, first: bytes
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
     await response.prepare(call.request)
@@ -134,13 +134,13 @@ async def _tell(
             try:
                 pushes = await feed.next()
             except CoordError as error:
-                told = {"code": word_of(type(error)), "detail": str(error)}
-                await send(call.request, response, _message("end", told))
+                fields = {"code": word_of(type(error)), "detail": str(error)}
+                await send(call.request, response, _message("end", fields))
                 return response
             messages, scheduler = [] if pushes else [b":\n\n"], call.node.scheduler
             for push in pushes:
                 await call.take_turn()
-                message = await teller.message(caller, feed, push)
+                message = await encoder.message(caller, feed, push)
                 if isinstance(message, bytes):
                     messages.append(message)
                     continue
@@ -155,8 +155,8 @@ async def _tell(
     return response
 
 
-class _Teller:
-    """Pushes of one stream as messages."""
+class _EventEncoder:
+    """Encodes the pushes of one watch as server-sent events."""
 
     def __init__(self, wanted: Wanted, history: int) -> None:
         self._wanted = wanted
@@ -176,10 +176,10 @@ class _Teller:
             return _message("bookmark", {"revision": push.revision}, at)
         if len(push.changes) == 1 and len(push.changes[0].data or b"") <= SHARED_BYTES_MAX:
             return _shared_message(push.revision, push.changes, at)
-        told = _changes(push.revision, push.changes)
-        if room_after(told, CHUNK_WEIGHT) >= 0:
-            return _message("change", told, at)
-        return chain([_head("change", at)], chunks_of(told), [b"\n\n"])
+        fields = _changes(push.revision, push.changes)
+        if room_after(fields, CHUNK_WEIGHT) >= 0:
+            return _message("change", fields, at)
+        return chain([_head("change", at)], chunks_of(fields), [b"\n\n"])
 
 
 def _changes(revision: int, changes: tuple[Change, ...]) -> dict[str, Any]:
@@ -188,25 +188,25 @@ def _changes(revision: int, changes: tuple[Change, ...]) -> dict[str, Any]:
 
 @lru_cache(SHARED_MAX)
 def _shared_message(revision: int, changes: tuple[Change, ...], at: Resume | None) -> bytes:
-    """What many watches hear is made once."""
+    """Encode a change event, caching it because many watches may send the same one."""
     return _message("change", _changes(revision, changes), at)
 
 
 def _change(change: Change) -> dict[str, Any]:
-    """A value is there only if the stream was asked for values."""
-    told: dict[str, Any] = {
+    """The JSON form of a change. It includes the value only if the watch asked for values."""
+    fields: dict[str, Any] = {
         "kind": KINDS[change.kind],
         "path": change.path,
         "stat": stat_or_none(change.stat),
         "previous": stat_or_none(change.prev_stat),
     }
     if change.data is not None:
-        told.update(value_fields(change.data))
-    return told
+        fields.update(value_fields(change.data))
+    return fields
 
 
 def _message(event: str, data: dict[str, Any], at: Resume | None = None) -> bytes:
-    """``at``: history and revision up to which everything has been told."""
+    """Encode an event. Its id is ``at``: the history id and the last fully delivered revision."""
     return _head(event, at) + f"{dumps(data)}\n\n".encode()
 
 

@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 ANSWER_S: Final = 1.0
 FRESH_S: Final = 0.5
-"""Who asks again within this time gets the same answers."""
+"""How long the collected statuses are cached."""
 
 
-class Gathering:
-    """The newest answers, asked for once for all who want them at the same time."""
+class MemberStatuses:
+    """Caches the members' statuses, so that concurrent requests share one round of queries."""
 
     def __init__(self, node: NodeAccess) -> None:
         self._node = node
@@ -27,7 +27,7 @@ class Gathering:
         self._asking = asyncio.Lock()
 
     async def statuses(self, caller: Caller) -> dict[int, dict[str, Any]]:
-        """``NodeStatus.as_dict`` of every member that answered, by id; this one's is its own."""
+        """``NodeStatus.as_dict`` of this server and of each member that responded, by id."""
         loop = asyncio.get_running_loop()
         async with self._asking:
             if loop.time() >= self._found_s + FRESH_S:
@@ -45,9 +45,9 @@ class Gathering:
         answers = await asyncio.gather(*(self._ask(caller, other) for other in others))
         found = {int(node.id): node.statistics().as_dict()}
         found.update({
-            int(other): told
-            for other, told in zip(others, answers, strict=True)
-            if told is not None
+            int(other): status
+            for other, status in zip(others, answers, strict=True)
+            if status is not None
         })  # fmt: skip
         return found
 

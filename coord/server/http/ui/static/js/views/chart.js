@@ -101,7 +101,7 @@ export class Chart {
     );
   }
 
-  /** One path for the line; a sample without a value breaks it, one between two such is a dot. */
+  /** Draws a series as one path. A missing value leaves a gap, and an isolated value becomes a dot. */
   line(read, index) {
     const series = `series-${index + 1}`;
     const values = this.samples.map((sample) => read(sample) ?? null);
@@ -151,14 +151,14 @@ export class Chart {
         visibility: event ? "visible" : "hidden",
       });
     const newest = this.samples[last];
-    const told = this.series.map(
+    const readings = this.series.map(
       ({ name, read }) => `${name} ${newest && read(newest) !== null ? this.show(read(newest)) : "unknown"}`,
     );
-    setAttributes(this.plot, { "aria-label": `${this.label}, newest sample: ${told.join(", ")}` });
+    setAttributes(this.plot, { "aria-label": `${this.label}, newest sample: ${readings.join(", ")}` });
   }
 }
 
-/** A round number at or above `value`: 1, 2 or 5 with zeros. */
+/** Rounds `value` up to 1, 2 or 5 times a power of ten. */
 function nice(value) {
   if (value <= 0) return 1;
   const power = 10 ** Math.floor(Math.log10(value));
