@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.config import loader
-from coord.config.options import OPTIONS
+from coord.config.comparison import security_settings, shared_settings
 from coord.model.networks import is_loopback
 from coord.server.words import machine
 from coord.store.engine.file_system import is_remote, kind_of
@@ -18,34 +18,7 @@ if TYPE_CHECKING:
     from coord.node.node import Node
     from coord.server.listener import ClientListener
 
-COMPARED: Final = (
-    "auth.", "limits.", "local.trust_loopback", "raft.", "sessions.", "storage.quota_bytes",
-    "tls.client_auth", "tree.", "zookeeper.enabled", "zookeeper.read_only", "zookeeper.reconfig",
-    "zookeeper.request_bytes_max", "zookeeper.publish_addresses", "zookeeper.words", "upgrade.",
-)  # fmt: skip
-"""Prefixes of the keys that should be equal on all servers, because clients or elections depend on
-them. It lists what to send instead of what to omit, so that a new secret or path is not sent."""
 _HOSTS_MAX: Final = 8
-
-
-def shared_settings(config: Config) -> dict[str, str]:
-    """The effective values of the settings that should be equal on all servers."""
-    shown = {
-        key: option.show(config.plain[key])
-        for key, option in OPTIONS.items()
-        if key.startswith(COMPARED) and not option.is_secret
-    }
-    tls = config.tls
-    return {**shown, "tls.peers": tls.peers, "tls.clients": tls.clients}
-
-
-def security_settings(config: Config) -> dict[str, str]:
-    """Like ``shared_settings``, for operators only. Of a secret or path, only whether it is set."""
-    return {
-        "zookeeper.super_digest": "set" if config.zookeeper.super_digest else "not set",
-        "audit.file": "set" if config.audit.file else "not set",
-        "audit.reads": OPTIONS["audit.reads"].show(config.audit.reads),
-    }
 
 
 class ProcessInfo:

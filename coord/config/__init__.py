@@ -3,7 +3,7 @@
 What it does: merges the layers (flags over environment over file over defaults), remembers where
 each value came from, checks ranges and relations, and says everything that is wrong at once.
 What it does not: check directories or ports; ``coord.app`` does that.
-Who calls it: ``coord serve``, ``coord config``, ``coord.app``. May import: ``coord.model``,
+Who calls it: ``coord.cli`` and ``coord.app``. It imports ``coord.model``, ``coord.protocol`` and
 ``coord.tls``.
 Read next: ``options.py``, the table of all keys.
 """

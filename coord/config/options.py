@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Final
 
 from coord.config import parsers
 from coord.model import kerberos, limits
@@ -18,16 +19,28 @@ HARMLESS_WORDS: Final = (
 """They change nothing, and name neither sessions nor paths."""
 
 
-class Option(NamedTuple):
-    """One key of the configuration. ``default`` None: the value must be given."""
+@dataclass(frozen=True, slots=True)
+class Option:
+    """One setting. If ``default`` is None, the user must give a value."""
 
     key: str
     parse: Callable[[Any], Any]
     default: Any
     help: str
     show: Callable[[Any], str] = str
+    _: KW_ONLY
+    must_be_equal: bool
+    """Whether all servers need the same value, because clients, elections or the audit log depend
+    on it. Servers report exactly these settings, and ``coord doctor`` compares them."""
+    is_for_operators: bool = False
+    """Whether servers report it to operators only, instead of to any client."""
     is_secret: bool = False
     """Taken from a file or the environment only, and never shown."""
+
+    @property
+    def is_private(self) -> bool:
+        """Whether it is a secret or a path, of which a server reports only whether it is set."""
+        return self.is_secret or self.parse in (parsers.optional_path, parsers.directory)
 
     @property
     def variable(self) -> str:
@@ -82,15 +95,35 @@ _ALL: Final = (
         parsers.integer(1, parsers.NODE_ID_MAX),
         None,
         "Server ID, unique in the cluster.",
+        must_be_equal=False,
     ),
-    Option("node.dir", parsers.directory, None, "Data directory. Each server needs its own."),
-    Option("node.client", parsers.address, "127.0.0.1:2181", "Listen address for clients."),
-    Option("node.peer", parsers.address, "127.0.0.1:2281", "Listen address for peers."),
+    Option(
+        "node.dir",
+        parsers.directory,
+        None,
+        "Data directory. Each server needs its own.",
+        must_be_equal=False,
+    ),
+    Option(
+        "node.client",
+        parsers.address,
+        "127.0.0.1:2181",
+        "Listen address for clients.",
+        must_be_equal=False,
+    ),
+    Option(
+        "node.peer",
+        parsers.address,
+        "127.0.0.1:2281",
+        "Listen address for peers.",
+        must_be_equal=False,
+    ),
     Option(
         "node.http",
         parsers.optional_address,
         "",
         "Listen address for the HTTP API, web UI and metrics. Empty disables HTTP.",
+        must_be_equal=False,
     ),
     Option(
         "node.http_names",
@@ -98,6 +131,7 @@ _ALL: Final = (
         (),
         "Host names accepted in HTTP requests, besides localhost and IP addresses.",
         ",".join,
+        must_be_equal=False,
     ),
     Option(
         "node.http_trusted",
@@ -106,18 +140,21 @@ _ALL: Final = (
         "Networks that may send passwords over plain HTTP, such as that of a TLS proxy. Loopback"
         " counts too, with local.trust_loopback. Example: 172.16.0.0/12.",
         ",".join,
+        must_be_equal=False,
     ),
     Option(
         "node.advertise_client",
         parsers.optional_address,
         "",
         "Address given to clients. If empty, taken from cluster.initial or node.client.",
+        must_be_equal=False,
     ),
     Option(
         "node.advertise_peer",
         parsers.optional_address,
         "",
         "Address given to peers. If empty, taken from cluster.initial or node.peer.",
+        must_be_equal=False,
     ),
     Option(
         "cluster.initial",
@@ -126,6 +163,7 @@ _ALL: Final = (
         "Initial members as 'ID=PEER[/CLIENT[/HTTP]],…', the same on each of them. On a server"
         " that joins later, list running members.",
         _show_members,
+        must_be_equal=False,
     ),
     Option(
         "cluster.join",
@@ -134,6 +172,7 @@ _ALL: Final = (
         "Never bootstrap a cluster: a server with an empty data directory waits to join an existing"
         " one. Has no effect on a server that has data.",
         _show_switch,
+        must_be_equal=False,
     ),
     Option(
         "cluster.observer",
@@ -142,6 +181,7 @@ _ALL: Final = (
         "Join an existing cluster as an observer, which serves clients but does not vote. Has no"
         " effect on a server that has data.",
         _show_switch,
+        must_be_equal=False,
     ),
     Option(
         "upgrade.hold",
@@ -150,6 +190,7 @@ _ALL: Final = (
         "After an upgrade, keep the feature level, and with it the option of a downgrade, until"
         " `coord upgrade finalize`.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "peers.dial",
@@ -157,6 +198,7 @@ _ALL: Final = (
         {},
         "Peer addresses to use instead of the advertised ones: 'ID=HOST:PORT,…'.",
         _show_dial,
+        must_be_equal=False,
     ),
     Option(
         "peers.insecure",
@@ -164,53 +206,108 @@ _ALL: Final = (
         False,
         "Allow unauthenticated peers on non-loopback addresses.",
         _show_switch,
+        must_be_equal=False,
     ),
     Option(
         "tls.dir",
         parsers.optional_path,
         "",
         "Directory with ca.crt, tls.crt and tls.key. Setting it turns on mutual TLS.",
+        must_be_equal=False,
     ),
-    Option("tls.ca", parsers.optional_path, "", "PEM file of trusted CAs, instead of ca.crt."),
+    Option(
+        "tls.ca",
+        parsers.optional_path,
+        "",
+        "PEM file of trusted CAs, instead of ca.crt.",
+        must_be_equal=False,
+    ),
     Option(
         "tls.cert",
         parsers.optional_path,
         "",
         "PEM file with the server's certificate and any intermediate CAs, instead of tls.crt.",
+        must_be_equal=False,
     ),
-    Option("tls.key", parsers.optional_path, "", "PEM file with its key, instead of tls.key."),
-    Option("tls.crl", parsers.optional_path, "", "File with revocation lists, instead of ca.crl."),
+    Option(
+        "tls.key",
+        parsers.optional_path,
+        "",
+        "PEM file with its key, instead of tls.key.",
+        must_be_equal=False,
+    ),
+    Option(
+        "tls.crl",
+        parsers.optional_path,
+        "",
+        "File with revocation lists, instead of ca.crl.",
+        must_be_equal=False,
+    ),
     Option(
         "tls.mode",
         _tls_override,
         "",
         "TLS on all listeners: required, optional (plaintext is accepted too) or off. If empty,"
         " required when a certificate is configured.",
+        must_be_equal=False,  # Its effect is compared, in tls.peers, tls.clients and tls.http.
     ),
-    Option("tls.peers", _tls_override, "", "Overrides tls.mode for peers."),
-    Option("tls.clients", _tls_override, "", "Overrides tls.mode for the client port."),
-    Option("tls.http", _tls_override, "", "Overrides tls.mode for HTTP."),
+    Option(
+        "tls.peers",
+        _tls_override,
+        "",
+        "Overrides tls.mode for peers.",
+        must_be_equal=True,
+    ),
+    Option(
+        "tls.clients",
+        _tls_override,
+        "",
+        "Overrides tls.mode for the client port.",
+        must_be_equal=True,
+    ),
+    Option(
+        "tls.http",
+        _tls_override,
+        "",
+        "Overrides tls.mode for HTTP.",
+        must_be_equal=True,
+    ),
     Option(
         "tls.client_auth",
         _tls_level,
         "required",
         "Client certificates on TLS connections: required, optional or off. Peers always need one.",
+        must_be_equal=True,
     ),
-    Option("tls.http_auth", _tls_override, "", "Overrides tls.client_auth for HTTP."),
+    Option(
+        "tls.http_auth",
+        _tls_override,
+        "",
+        "Overrides tls.client_auth for HTTP.",
+        must_be_equal=True,
+    ),
     Option(
         "auth.required",
         parsers.switch,
         False,
         "Deny clients that have not logged in everything but health probes.",
         _show_switch,
+        must_be_equal=True,
     ),
-    Option("auth.keytab", parsers.optional_path, "", "The server's keytab. Turns on Kerberos."),
+    Option(
+        "auth.keytab",
+        parsers.optional_path,
+        "",
+        "The server's keytab. Turns on Kerberos.",
+        must_be_equal=True,
+    ),
     Option(
         "auth.kerberos_remove_host",
         parsers.switch,
         False,
         "Leave the host out of a principal's identity.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "auth.kerberos_remove_realm",
@@ -218,6 +315,7 @@ _ALL: Final = (
         False,
         "Leave the realm out of a principal's identity.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "auth.kerberos_require_account",
@@ -225,12 +323,14 @@ _ALL: Final = (
         False,
         "Refuse principals that are not users.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "auth.kerberos_rules",
         _kerberos_rules,
         "DEFAULT",
         "The auth_to_local rules that shorten principals, in ZooKeeper's syntax.",
+        must_be_equal=True,
     ),
     Option(
         "local.trust_loopback",
@@ -239,6 +339,7 @@ _ALL: Final = (
         "Assume that a client with a loopback address is on this host, so that it may be an"
         " operator and send passwords over plain HTTP. Turn it off behind a local proxy.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "local.socket",
@@ -246,12 +347,15 @@ _ALL: Final = (
         "",
         "Also serve clients on this Unix socket. Only the server's user can connect, and is an"
         " operator without a login. Empty disables it.",
+        must_be_equal=False,
     ),
     Option(
         "audit.file",
         parsers.optional_path,
         "",
         "Append an audit log in JSON lines to this file. Empty disables it.",
+        must_be_equal=True,
+        is_for_operators=True,
     ),
     Option(
         "audit.reads",
@@ -259,6 +363,8 @@ _ALL: Final = (
         False,
         "Also record allowed reads in the audit log.",
         _show_switch,
+        must_be_equal=True,
+        is_for_operators=True,
     ),
     Option(
         "raft.heartbeat_ms",
@@ -266,6 +372,7 @@ _ALL: Final = (
         limits.HEARTBEAT_MS,
         "Interval between the leader's heartbeats.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "raft.election_timeout_ms_min",
@@ -273,6 +380,7 @@ _ALL: Final = (
         limits.ELECTION_TIMEOUT_MS_MIN,
         "Lower bound of the randomized election timeout.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "raft.election_timeout_ms_max",
@@ -280,6 +388,7 @@ _ALL: Final = (
         limits.ELECTION_TIMEOUT_MS_MAX,
         "Upper bound of the randomized election timeout.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "raft.stuck_commit_ms",
@@ -287,6 +396,7 @@ _ALL: Final = (
         2_000,
         "The leader steps down if a write to its log takes longer than this.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "sessions.timeout_ms_min",
@@ -294,6 +404,7 @@ _ALL: Final = (
         limits.SESSION_TIMEOUT_MS_MIN,
         "Minimum session timeout.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "sessions.timeout_ms_max",
@@ -301,42 +412,49 @@ _ALL: Final = (
         limits.SESSION_TIMEOUT_MS_MAX,
         "Maximum session timeout.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "sessions.drift_ppm",
         parsers.integer(0, 100_000),
         1_000,
         "Maximum assumed drift between two clocks, in parts per million.",
+        must_be_equal=True,
     ),
     Option(
         "limits.connections_max",
         parsers.integer(1, 1_000_000),
         10_000,
         "Maximum number of client connections to this server.",
+        must_be_equal=True,
     ),
     Option(
         "limits.connections_per_address_max",
         parsers.integer(1, 1_000_000),
         10_000,
         "Maximum number of client connections from one IP address.",
+        must_be_equal=True,
     ),
     Option(
         "limits.sessions_max",
         parsers.integer(1, 10_000_000),
         limits.SESSIONS_MAX,
         "Number of sessions in the cluster at which this server opens no more.",
+        must_be_equal=True,
     ),
     Option(
         "limits.ephemerals_per_session_max",
         parsers.integer(1, 10_000_000),
         limits.EPHEMERALS_PER_SESSION_MAX,
         "Maximum number of ephemeral znodes of one session.",
+        must_be_equal=True,
     ),
     Option(
         "limits.watches_per_connection_max",
         parsers.integer(1, 1_000_000_000),
         limits.WATCHES_PER_CONNECTION_MAX,
         "Maximum number of watches of one connection.",
+        must_be_equal=True,
     ),
     Option(
         "limits.multi_bytes_max",
@@ -344,6 +462,7 @@ _ALL: Final = (
         limits.TXN_HISTORY_BYTES_MAX,
         "Maximum size of the znodes that one transaction changes or one multiRead returns.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "limits.watch_bytes_max",
@@ -351,6 +470,7 @@ _ALL: Final = (
         limits.WATCH_BYTES_MAX,
         "Maximum memory for the watches on this server. A watch counts as 400 bytes plus its path.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "limits.input_bytes_max",
@@ -358,6 +478,7 @@ _ALL: Final = (
         limits.INPUT_BYTES_MAX,
         "Maximum memory for partly received requests. Above it, slow senders are disconnected.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "limits.output_bytes_max",
@@ -365,6 +486,7 @@ _ALL: Final = (
         limits.OUTPUT_BYTES_MAX,
         "Maximum memory for unsent replies and events. Above it, slow readers are disconnected.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.enabled",
@@ -372,6 +494,7 @@ _ALL: Final = (
         True,
         "Serve ZooKeeper's protocol on the client port.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.words",
@@ -379,6 +502,7 @@ _ALL: Final = (
         HARMLESS_WORDS,
         "Four-letter commands enabled on the client port: a list, or '*' for all.",
         ",".join,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.super_digest",
@@ -387,18 +511,22 @@ _ALL: Final = (
         "Superuser, who bypasses ACLs, as printed by `coord acl digest`. Not accepted as a flag.",
         _show_secret,
         is_secret=True,
+        must_be_equal=True,
+        is_for_operators=True,
     ),
     Option(
         "zookeeper.super_digest_file",
         parsers.optional_path,
         "",
         "File that contains the superuser's digest, such as a mounted secret.",
+        must_be_equal=False,  # Its effect is compared, in zookeeper.super_digest.
     ),
     Option(
         "zookeeper.digest_algorithm",
         parsers.choice(*DIGEST_ALGORITHMS),
         "sha1",
         "Hash in digest ACLs (digestAlg): sha1, sha256 or sha3-256. Use the same on every server.",
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.ensemble_names",
@@ -406,6 +534,7 @@ _ALL: Final = (
         "",
         "Names that clients may give with the `ensemble` scheme. If empty, any name is accepted.",
         ",".join,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.allow_sasl_failed_clients",
@@ -413,6 +542,7 @@ _ALL: Final = (
         False,
         "Keep a connection open after a failed SASL login, unless auth.required is set.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.reconfig",
@@ -420,6 +550,7 @@ _ALL: Final = (
         False,
         "Let ZooKeeper clients change the membership.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.publish_addresses",
@@ -428,6 +559,7 @@ _ALL: Final = (
         "List client addresses in /zookeeper/config, if every server allows it. Curator replaces"
         " its connect string with them. auto: only if node.client is not a wildcard address or"
         " zookeeper.reconfig is set.",
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.read_only",
@@ -435,6 +567,7 @@ _ALL: Final = (
         False,
         "Serve reads to ZooKeeper clients in read-only mode while there is no leader.",
         _show_switch,
+        must_be_equal=True,
     ),
     Option(
         "zookeeper.request_bytes_max",
@@ -442,6 +575,7 @@ _ALL: Final = (
         limits.DATA_BYTES_MAX,
         "Maximum ZooKeeper request size (jute.maxbuffer). A larger request closes the connection.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "tree.reap_interval_ms",
@@ -449,6 +583,7 @@ _ALL: Final = (
         60_000,
         "Interval between checks for expired TTL znodes and empty containers.",
         _show_ms,
+        must_be_equal=True,
     ),
     Option(
         "storage.snapshot_log_bytes",
@@ -456,12 +591,14 @@ _ALL: Final = (
         limits.SNAPSHOT_LOG_BYTES_MIN,
         "Minimum log growth between snapshots. A large tree raises it, and a small disk lowers it.",
         parsers.show_bytes,
+        must_be_equal=False,
     ),
     Option(
         "storage.log_entries_kept",
         parsers.integer(0, 10_000_000),
         limits.LOG_ENTRIES_KEPT_MIN,
         "Number of recent log entries kept after compaction, up to 1 GiB.",
+        must_be_equal=False,
     ),
     Option(
         "storage.map_bytes",
@@ -469,6 +606,7 @@ _ALL: Final = (
         limits.MAP_BYTES,
         "Address space (not disk space) mapped for the tree. The log maps four times as much.",
         parsers.show_bytes,
+        must_be_equal=False,
     ),
     Option(
         "storage.quota_bytes",
@@ -476,6 +614,7 @@ _ALL: Final = (
         16 * GIB,
         "Maximum data size, excluding history. Above it, writes other than deletes are refused.",
         parsers.show_bytes,
+        must_be_equal=True,
     ),
     Option(
         "storage.write_buffer_bytes",
@@ -484,6 +623,7 @@ _ALL: Final = (
         "Memory for changes that are in the log but not yet in the tree's file. Less memory means"
         " more disk writes.",
         parsers.show_bytes,
+        must_be_equal=False,
     ),
     Option(
         "storage.reserve_bytes",
@@ -491,6 +631,7 @@ _ALL: Final = (
         limits.SPACE_RESERVE_BYTES,
         "Disk space to keep free besides room for a snapshot. Below it, only deletes are accepted.",
         parsers.show_bytes,
+        must_be_equal=False,
     ),
     Option(
         "storage.scrub_interval_ms",
@@ -498,6 +639,7 @@ _ALL: Final = (
         3_600_000,
         "Interval between background checks of all data files. 0 disables them.",
         _show_ms,
+        must_be_equal=False,
     ),
     Option(
         "storage.direct_io",
@@ -505,6 +647,7 @@ _ALL: Final = (
         True,
         "Write the log with kernel asynchronous I/O on ext4 and XFS, instead of a thread.",
         _show_switch,
+        must_be_equal=False,
     ),
     Option(
         "storage.allow_any_filesystem",
@@ -512,15 +655,21 @@ _ALL: Final = (
         False,
         "Allow network, 9p and FUSE file systems, where locking and fsync may be unreliable.",
         _show_switch,
+        must_be_equal=False,
     ),
     Option(
-        "log.format", parsers.choice("console", "json"), "console", "Log format: console or json."
+        "log.format",
+        parsers.choice("console", "json"),
+        "console",
+        "Log format: console or json.",
+        must_be_equal=False,
     ),
     Option(
         "log.level",
         parsers.choice("debug", "info", "warning", "error"),
         "info",
         "Minimum log level: debug, info, warning or error.",
+        must_be_equal=False,
     ),
 )
 

@@ -12,6 +12,7 @@ from coord.cli.cluster import tls_report, upgrade_report
 from coord.cli.common.output import elapsed, moment, size
 from coord.cli.monitor import kerberos_report, loopback_report
 from coord.cli.monitor.reports import NOT_JOINED, Report
+from coord.config import comparison
 from coord.model import diagnosis, status_views
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
@@ -220,13 +221,31 @@ def _settings(reports: Sequence[Report]) -> Results:
     values: dict[str, dict[int, str]] = defaultdict(dict)
     for server, details in told.items():
         for key, value in (details["settings"] | (details["security"] or {})).items():
-            values[key][server] = value
+            values[key][server] = comparison.comparable(key, value)
+    yield from _unreported_settings(told)
     differing = {key: text for key in sorted(values) if (text := _differences(values[key]))}
     for key, text in differing.items():
         remedy = "use the same value on every server, and restart them one at a time"
         yield Result(WARNING, f"{key} is {text}", remedy)
     if not differing:
-        yield Result(OK, f"{len(values)} settings are equal", "", tuple(told))
+        # Two secrets or files that are both set may still differ.
+        count = sum(
+            each.keys() == told.keys() and comparison.SET not in each.values()
+            for each in values.values()
+        )
+        yield Result(OK, f"{count} settings are equal", "", tuple(told))
+
+
+def _unreported_settings(told: Mapping[int, Mapping[str, Any]]) -> Results:
+    """Name the settings that a server omits, although this release or another server has them."""
+    for part, for_operators in ("settings", False), ("security", True):
+        shown = {server: it[part] for server, it in told.items() if it[part] is not None}
+        expected = set(comparison.compared(for_operators=for_operators)).union(*shown.values())
+        for server, reported in shown.items():
+            if missing := sorted(expected.difference(reported)):
+                message = f"its version does not report {', '.join(missing)}"
+                remedy = "upgrade it, or compare the output of `coord config show` on the servers"
+                yield Result(NOT_CHECKED, message, remedy, (server,))
 
 
 def _clocks(reports: Sequence[Report]) -> Results:

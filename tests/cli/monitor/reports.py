@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from coord.cli.monitor.poller import TOO_OLD
 from coord.cli.monitor.reports import Report
+from coord.config.comparison import compared
 
 GIB = 2**30
 NOW_MS = 1_800_000_000_000
 BOUNDS = [1, 10, 50, 100, 400]
+SETTINGS = dict.fromkeys(compared(for_operators=False), "") | {"raft.heartbeat_ms": "100ms"}
+SECURITY = dict.fromkeys(compared(for_operators=True), "") | {"audit.file": "set"}
 
 
 def status_of(server, count=3, down=(), **changes):
@@ -38,8 +41,8 @@ def report(server, status=None, *, sent_ms=NOW_MS, round_trip_ms=2, **changes):
     details = {
         "wall_ms": NOW_MS + 1,
         "window_ms": 60_000,
-        "settings": {"raft.heartbeat_ms": "100ms"},
-        "security": {"audit.file": "set"},
+        "settings": SETTINGS,
+        "security": SECURITY,
         "file_system": "ext4",
         "is_remote": False,
         "open_files": [50, 10_512],

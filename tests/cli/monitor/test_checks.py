@@ -7,7 +7,16 @@ import pytest
 from coord.cli.cluster import tls_report
 from coord.cli.monitor.checks import CHECKS, CRITICAL, DAY_MS, NOT_CHECKED, OK, WARNING, examine
 from coord.cli.monitor.reports import Report
-from tests.cli.monitor.reports import BOUNDS, GIB, NOW_MS, old, report, status_of
+from tests.cli.monitor.reports import (
+    BOUNDS,
+    GIB,
+    NOW_MS,
+    SECURITY,
+    SETTINGS,
+    old,
+    report,
+    status_of,
+)
 
 
 def _problems(*reports):
@@ -42,7 +51,6 @@ def _usage(**usage):
         _usage(sessions=[79, 100], a_later_limit=[1, 1]),
         {"wall_ms": NOW_MS + 900},
         {"log_writes": (BOUNDS, [30, 0, 0, 2, 0, 0])},
-        {"settings": {"raft.heartbeat_ms": "100ms", "limits.only_in_a_later_version": "1"}},
     ],
 )
 def test_a_healthy_cluster_passes_every_check(changes):
@@ -81,8 +89,18 @@ def test_a_healthy_cluster_passes_every_check(changes):
         ({"file_system": "nfs", "is_remote": True}, "file-system", WARNING, "nfs"),
         ({"directory_mode": 0o755}, "file-system", WARNING, "all users of the host (mode 0755)"),
         ({"file_system": None}, "file-system", NOT_CHECKED, "does not name"),
-        ({"settings": {"raft.heartbeat_ms": "50ms"}}, "settings", WARNING, "50ms on server 3"),
-        ({"security": {"audit.file": "not set"}}, "settings", WARNING, "set on servers 1 and 2"),
+        (
+            {"settings": SETTINGS | {"raft.heartbeat_ms": "50ms"}},
+            "settings",
+            WARNING,
+            "50ms on server 3",
+        ),
+        (
+            {"security": SECURITY | {"audit.file": "not set"}},
+            "settings",
+            WARNING,
+            "set on servers 1 and 2",
+        ),
         ({"security": None}, "settings", NOT_CHECKED, "hidden"),
         ({"status": status_of(3, version="0.3.0")}, "versions", WARNING, "0.3.0 on server 3"),
         ({"status": status_of(3, digest_alarm=True)}, "alarms", CRITICAL, "differs"),

@@ -15,11 +15,11 @@ import termios
 import pytest
 from click.testing import CliRunner
 
-from coord.app.diagnostics import security_settings, shared_settings
 from coord.cli.common.context import Target
 from coord.cli.monitor.poller import TOO_OLD, Poller
 from coord.cli.root import root
 from coord.config import load
+from coord.config.comparison import security_settings, shared_settings
 from coord.model import requests as rq
 from coord.protocol.native import requests as decoders
 from tests.integration.processes import Cluster, free_port

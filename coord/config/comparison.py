@@ -1,0 +1,59 @@
+"""The settings that must be equal on all servers, as a server reports them to ``coord doctor``.
+
+Servers of different releases are compared with each other, so the text of a value must not change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Final
+
+from coord.config.options import OPTIONS, Option
+from coord.config.values import Config
+
+SET: Final = "set"
+NOT_SET: Final = "not set"
+
+
+def compared(*, for_operators: bool) -> dict[str, Option]:
+    """The settings that a server reports to operators only, or else those that anyone may see."""
+    return {
+        key: option
+        for key, option in OPTIONS.items()
+        if option.must_be_equal and option.is_for_operators == for_operators
+    }
+
+
+def shared_settings(config: Config) -> dict[str, str]:
+    """The values that any client may see. An unset path is empty, because released versions of
+    ``coord doctor`` take any other text in ``auth.keytab`` to mean that Kerberos is on."""
+    return _reported(config, compared(for_operators=False), unset="")
+
+
+def security_settings(config: Config) -> dict[str, str]:
+    """The values that only operators may see."""
+    return _reported(config, compared(for_operators=True), unset=NOT_SET)
+
+
+def comparable(key: str, reported: str) -> str:
+    """A reported value in the form to compare. Older servers send the keytab's path, which may
+    differ between hosts, and newer ones may send settings that this release does not know."""
+    if key in OPTIONS and OPTIONS[key].is_private:
+        return NOT_SET if reported in ("", NOT_SET) else SET
+    return reported
+
+
+def _reported(config: Config, options: Mapping[str, Option], unset: str) -> dict[str, str]:
+    # Two servers that reach the same effect in different ways must report the same value.
+    values = {
+        **config.plain,
+        **{f"tls.{name}": value for name, value in asdict(config.tls).items()},
+        "tls.http_auth": config.tls.http_auth or config.tls.client_auth,
+        "zookeeper.super_digest": config.zookeeper.super_digest,
+        "zookeeper.ensemble_names": sorted(set(config.zookeeper.ensemble_names)),
+    }
+    return {
+        key: (SET if values[key] else unset) if option.is_private else option.show(values[key])
+        for key, option in options.items()
+    }
