@@ -30,7 +30,11 @@ if TYPE_CHECKING:
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
     """One server's settings. If the event loop does not run for more than ``stall_ms``, the server
-    considers its own process to have been stalled."""
+    considers its own process to have been stalled.
+
+    The defaults are for tests and ``coord.testing``. A real server sets every field, in
+    ``coord.app.wiring``.
+    """
 
     raft: RaftConfig
     session_timeout_ms_min: int = SESSION_TIMEOUT_MS_MIN

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Mapping
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
+from coord.app import wiring
 from coord.app.parts import Parts
 from coord.app.wiring import open_store, settings_of, with_secrets
-from coord.config import Config, load
+from coord.config import OPTIONS, Config, load, loader
 from coord.model.errors import ConfigError
+from coord.node.settings import NodeSettings
 
 DIGEST = "super:qW/HnTfCSoQpB5G8LgkwT3IbiFc="
 
@@ -88,3 +92,29 @@ def test_settings_reach_the_node(tmp_path: Path) -> None:
     assert settings.reconfig
     assert settings.read_only
     assert DIGEST not in repr(settings)
+
+
+def test_no_field_of_the_node_is_left_at_its_default(tmp_path, monkeypatch):
+    """The node would ignore the user's value. ``make_node`` adds ``network_status``."""
+    monkeypatch.setattr(wiring, "NodeSettings", lambda _raft, **given: {"raft", *given})
+    config = configured(tmp_path, {"COORD_STORAGE_ALLOW_ANY_FILESYSTEM": "true"})
+    store = open_store(config, Parts())
+    given = settings_of(config, store)
+    store.close(clean=True)
+
+    assert {it.name for it in fields(NodeSettings)} - given == {"network_status"}
+
+
+def test_the_server_reads_every_setting():
+    """Each appears as ``SECTION.NAME`` in the code that builds a server. Modules that only report
+    settings do not count, and the loader turns ``tls.mode`` into one mode for each listener."""
+    files = [*Path(wiring.__file__).parent.glob("*.py"), Path(loader.__file__)]
+    read = {
+        ".".join(ast.unparse(node).split(".")[-2:])
+        for file in files
+        if file.stem not in {"diagnostics", "waiting", "words"}
+        for node in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(node, ast.Attribute)
+    }
+
+    assert OPTIONS.keys() - read == {"tls.mode"}
