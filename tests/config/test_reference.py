@@ -19,20 +19,28 @@ def _range(option):
     return ""
 
 
-def row(option):
-    """The table row that documents a setting."""
-    default = "required"
+def entry(option):
+    """The part of a setting's entry that follows from its declaration."""
+    facts = ["Required."]
     if option.default is not None:
         shown = option.show(option.parse(option.default)).replace(",", ", ")
-        default = f"`{shown}`" if shown else "empty"
-    return f"| `{option.key}` | {default} | {_range(option)} | {option.help} |"
+        facts = [f"Default: `{shown}`." if shown else "Default: empty."]
+    if bounds := _range(option):
+        facts.append(f"Range: {bounds}.")
+    if option.must_be_equal:
+        rule = "set on all servers or on none" if option.is_private else "equal on all servers"
+        facts.append(f"**Must be {rule}.**")
+    return f"#### `{option.key}`\n\n{option.help}\n{' '.join(facts)}\n\n"
 
 
-def test_table_lists_every_setting():
-    """Defaults, ranges and descriptions must match too."""
-    rows = re.findall(r"(?m)^\| `\w+\.\w+` \|.*", PAGE.read_text(encoding="utf-8"))
+def test_every_setting_is_described():
+    """Its entry matches the declaration, and a paragraph of advice follows."""
+    page = PAGE.read_text(encoding="utf-8")
+    wanted = map(entry, OPTIONS.values())
+    missing = "".join(it for it in wanted if not re.search(re.escape(it) + r"[^#\s]", page))
 
-    assert rows == [row(option) for option in OPTIONS.values()]
+    assert not missing, f"add these entries, and say after each when to change it:\n\n{missing}"
+    assert sorted(re.findall(r"(?m)^#### `(.*)`", page)) == sorted(OPTIONS)
 
 
 def test_example_is_valid(tmp_path):
