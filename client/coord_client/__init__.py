@@ -2,7 +2,8 @@
 
 ``client.py`` has the operations, ``session.py`` the protocol state machine, ``connection.py`` its
 asyncio driver, and ``recipes/`` locks, elections and groups. ``coord_client.sync`` is the blocking
-client. From the server package it imports only ``coord.model`` and ``coord.protocol``.
+client. From the server package it imports only ``coord.model``, ``coord.protocol``,
+``coord.tls`` and the version number.
 
 PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package before starting it.
 """

@@ -60,6 +60,10 @@ class Admin:
         """Add, promote or remove a member; return the fault tolerance (before, after).
 
         Raises MembershipError if the change is not possible now. The client never retries it.
+
+        :param action: "add", "promote" or "remove".
+        :param node: The server's id.
+        :param dry_run: Whether to report the effect without making the change.
         """
         arguments: dict[str, object] = {"action": action, "id": node, "dry_run": dry_run}
         before, after = await self._call(rq.MEMBER_CHANGE, arguments, kind=Kind.ONCE)
@@ -83,7 +87,11 @@ class Admin:
         return revision, length, checksum
 
     async def backup_read(self, checksum: bytes, offset: int) -> bytes:
-        """Return the part of a backup that starts at ``offset``. Raises CompactedError."""
+        """Return the part of a backup that starts at ``offset``. Raises CompactedError.
+
+        :param checksum: The SHA-256 that :meth:`backup` returned.
+        :param offset: The position in bytes.
+        """
         (data,) = await self._call(rq.BACKUP_READ, {"checksum": checksum, "offset": offset})
         return bytes(data)
 
@@ -152,7 +160,11 @@ class Admin:
         ]
 
     async def why_session(self, session_id: int) -> dict[str, Any]:
-        """Describe an open session, or report why it ended (retained for ten minutes)."""
+        """Describe an open session, or report why it ended (retained for ten minutes).
+
+        :param session_id: The session's id, as in :attr:`Client.session_id` or
+            :attr:`Stat.ephemeral_owner`.
+        """
         (story,) = await self._call(rq.WHY_SESSION, {"session": session_id})
         return dict(story)
 
@@ -195,9 +207,14 @@ class Admin:
     ) -> None:
         """Create a user. Raises NodeExistsError, or NoNodeError for an unknown role.
 
-        ``sasl`` also allows SASL DIGEST-MD5, for which servers store an MD5 hash of the password.
-        ``certificate`` is the subject of the client certificates that log in as this user.
-        ``kerberos`` lets the principal of the same name log in, even if the user has a password.
+        :param name: The user's name.
+        :param password: The password, in plain text.
+        :param roles: The names of the roles to give to the user.
+        :param sasl: Whether to allow SASL DIGEST-MD5, for which servers store an MD5 hash of the
+            password.
+        :param certificate: The subject of the client certificates that log in as this user.
+        :param kerberos: Whether the principal of the same name may log in, even if the user has a
+            password.
         """
         await self._change_accounts(
             "add_user",
@@ -224,6 +241,17 @@ class Admin:
         """Change a user atomically. None keeps a value; "" disables a password or certificate.
 
         Enabling ``sasl`` requires ``password``. For ``force``, see :meth:`delete_user`.
+
+        :param name: The user's name.
+        :param password: The password, in plain text.
+        :param add_roles: The names of the roles to give to the user.
+        :param remove_roles: The names of the roles to take from the user.
+        :param sasl: Whether to allow SASL DIGEST-MD5, for which servers store an MD5 hash of the
+            password.
+        :param certificate: The subject of the client certificates that log in as this user.
+        :param kerberos: Whether the principal of the same name may log in, even if the user has a
+            password.
+        :param force: Whether to go ahead even if the change locks out the last administrator.
         """
         await self._change_accounts(
             "update_user",
@@ -242,6 +270,9 @@ class Admin:
 
         Without ``force``, a change that locks out the last administrator raises BadArgumentsError,
         unless the server has a configured superuser.
+
+        :param name: The user's name.
+        :param force: Whether to go ahead even if the change locks out the last administrator.
         """
         await self._change_accounts("delete_user", force, name=name)
 
@@ -253,30 +284,55 @@ class Admin:
         """Create a role. ``grants`` maps paths to "read", "write" or "admin", or "/" to "backup".
 
         Granted paths are absolute: the client's chroot is not added.
+
+        :param name: The role's name.
+        :param grants: The role's access to each path and its descendants.
         """
         pairs = [list(pair) for pair in (grants or {}).items()]
         await self._change_accounts("add_role", role=name, grants=pairs)
 
     async def grant(self, role: str, access: str, path: str, *, force: bool = False) -> None:
-        """Set the role's access to ``path`` and its descendants; see :meth:`add_role`."""
+        """Set the role's access to ``path`` and its descendants; see :meth:`add_role`.
+
+        :param role: The role's name.
+        :param access: "read", "write" or "admin", or "backup" for the path "/".
+        :param path: The root of the subtree. The client's chroot is not added.
+        :param force: Whether to go ahead even if the change locks out the last administrator.
+        """
         await self._change_accounts("grant", force, role=role, access=access, path=path)
 
     async def revoke(self, role: str, path: str, *, force: bool = False) -> None:
-        """Remove the role's grant on ``path``. Raises NoNodeError if there is none."""
+        """Remove the role's grant on ``path``. Raises NoNodeError if there is none.
+
+        :param role: The role's name.
+        :param path: The root of the subtree. The client's chroot is not added.
+        :param force: Whether to go ahead even if the change locks out the last administrator.
+        """
         await self._change_accounts("revoke", force, role=role, path=path)
 
     async def delete_role(self, name: str) -> None:
-        """Delete a role. Raises BadArgumentsError while a user has it."""
+        """Delete a role. Raises BadArgumentsError while a user has it.
+
+        :param name: The role's name.
+        """
         await self._change_accounts("delete_role", role=name)
 
     async def tokens(self, user: str | None = None) -> list[dict[str, Any]]:
-        """Return all tokens, or one user's: id, user, created_ms, expires_ms, description."""
+        """Return all tokens, or one user's: id, user, created_ms, expires_ms, description.
+
+        :param user: The user's name, or None for all users.
+        """
         return await self._list_accounts("tokens", "id", user or "")
 
     async def create_token(
         self, user: str, *, ttl_s: float | None = None, description: str = ""
     ) -> str:
-        """Return a new bearer token, for use as ``auth=[("token", token)]``."""
+        """Return a new bearer token, for use as ``auth=[("token", token)]``.
+
+        :param user: The user's name.
+        :param ttl_s: For how many seconds the token is valid. With None, it does not expire.
+        :param description: A note that :meth:`tokens` shows.
+        """
         if ttl_s is not None and not 0 < ttl_s < 2**40:
             raise BadArgumentsError("a token's lifetime must be positive and at most 100 years")
         ttl_ms = None if ttl_s is None else math.ceil(ttl_s * 1_000)
@@ -285,7 +341,11 @@ class Admin:
         )
 
     async def revoke_token(self, token_id: str, *, force: bool = False) -> None:
-        """Revoke a token and close its connections. A token has the form coord_ID_SECRET."""
+        """Revoke a token and close its connections. A token has the form coord_ID_SECRET.
+
+        :param token_id: The ID part of the token, which :meth:`tokens` also lists.
+        :param force: Whether to go ahead even if the change locks out the last administrator.
+        """
         await self._change_accounts("revoke_token", force, id=token_id)
 
 

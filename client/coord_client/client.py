@@ -135,6 +135,7 @@ class Client:
         :meta private:
         """
         self.admin: Final = Admin(self._ask_admin, self._full)
+        """The :class:`Admin` that sends this client's administrative requests."""
         self.telemetry: Final[Telemetry | None] = find_telemetry(lambda: self._connector.host)
         """Records spans and metrics if the program uses OpenTelemetry.
 
@@ -391,6 +392,10 @@ class Client:
 
         It applies to all later requests, also after a reconnect. If the server rejects the
         credential, the client discards it and raises AuthFailedError.
+
+        :param scheme: The kind of credential, such as "digest", "token" or "kerberos".
+        :param credential: The credential, in the form that the scheme takes.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         self._check_usable()
         request = checked_credential(scheme, credential)
@@ -442,6 +447,11 @@ class Client:
 
         With ``revision``, which may also be a time with its zone, return the znode as it was then.
         Raises CompactedError if the history does not reach back that far.
+
+        :param path: The absolute path of the znode.
+        :param revision: The earlier revision or time to read. None reads the present.
+        :param level: How current the result must be; see :class:`ReadLevel`.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         request = rq.Get(self._full(checked_path(path)), False, level)
         if revision is not None:
@@ -458,7 +468,12 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> Stat | None:
-        """Return a znode's stat, or None if it does not exist."""
+        """Return a znode's stat, or None if it does not exist.
+
+        :param path: The absolute path of the znode.
+        :param level: How current the result must be; see :class:`ReadLevel`.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         request = rq.Exists(self._full(checked_path(path)), False, level)
         try:
             reply = await self._call(request, Kind.READ, timeout_s)
@@ -476,6 +491,10 @@ class Client:
         """Return the sorted names of a znode's children at one revision.
 
         Raises NoNodeError, or ListingExpiredError if a paginated listing expires repeatedly.
+
+        :param path: The absolute path of the znode.
+        :param level: How current the result must be; see :class:`ReadLevel`.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         request = rq.Children(
             self._full(checked_path(path)), False, level, "", PAGE_CHILDREN_MAX, 0
@@ -491,7 +510,12 @@ class Client:
         level: ReadLevel = ReadLevel.LINEARIZABLE,
         timeout_s: float | None = None,
     ) -> tuple[tuple[Acl, ...], Stat]:
-        """Return a znode's ACL and stat. Raises NoNodeError."""
+        """Return a znode's ACL and stat. Raises NoNodeError.
+
+        :param path: The absolute path of the znode.
+        :param level: How current the result must be; see :class:`ReadLevel`.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         request = rq.GetAcl(self._full(checked_path(path)), level)
         reply = await self._call(request, Kind.READ, timeout_s)
         entries, stat = reply.body
@@ -515,11 +539,19 @@ class Client:
         ttl_s: float | None = None,
         timeout_s: float | None = None,
     ) -> Created:
-        """Create a znode. ``make_parents`` also creates missing ancestors.
+        """Create a znode, and return its path and stat.
 
-        ``acl`` defaults to the client's ``default_acl``, or OPEN. Ancestors always get that
-        default. Raises NodeExistsError, NoNodeError (missing parent) or
-        NoChildrenForEphemeralsError.
+        Raises NodeExistsError, NoNodeError (missing parent) or NoChildrenForEphemeralsError.
+
+        :param path: The absolute path. A sequential mode appends a number to it.
+        :param data: The znode's value.
+        :param mode: The type of the znode, such as ephemeral or sequential; see
+            :class:`CreateMode`.
+        :param acl: The znode's ACL. The default is the client's ``default_acl``, or :data:`OPEN`.
+        :param make_parents: Whether to create missing ancestors. They get the default ACL.
+        :param ttl_s: The time to live in seconds. The TTL modes require it, and the others refuse
+            it.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         checked_path(path, sequential=checked_mode(mode).is_sequential)
         default = self.default_acl or OPEN
@@ -551,9 +583,12 @@ class Client:
     async def set(
         self, path: str, data: bytes, *, version: int = -1, timeout_s: float | None = None
     ) -> Stat:
-        """Replace a znode's data if its version is ``version`` (-1 matches any).
+        """Replace a znode's data, and return its new stat. Raises NoNodeError or BadVersionError.
 
-        Raises NoNodeError or BadVersionError.
+        :param path: The absolute path of the znode.
+        :param data: The znode's new value.
+        :param version: The expected :attr:`Stat.version`, or -1 for any.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         request = rq.Set(self._full(checked_path(path)), checked_data(data), version)
         reply = await self._call(request, Kind.WRITE, timeout_s)
@@ -567,7 +602,13 @@ class Client:
         make_parents: bool = False,
         timeout_s: float | None = None,
     ) -> Stat:
-        """Set a znode's data, creating the znode if it does not exist."""
+        """Set a znode's data, creating the znode if it does not exist.
+
+        :param path: The absolute path of the znode.
+        :param data: The znode's new value.
+        :param make_parents: Whether to create missing ancestors.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         return await set_or_create(self, path, data, make_parents, timeout_s)
 
     async def update(
@@ -589,7 +630,13 @@ class Client:
         version: int = -1,
         timeout_s: float | None = None,
     ) -> Stat:
-        """Replace a znode's ACL if its ``aversion`` is ``version`` (-1 matches any)."""
+        """Replace a znode's ACL, and return its new stat. Raises NoNodeError or BadVersionError.
+
+        :param path: The absolute path of the znode.
+        :param acl: The entries of the new ACL.
+        :param version: The expected :attr:`Stat.aversion`, or -1 for any.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         request = rq.SetAcl(self._full(checked_path(path)), tuple(acl), version)
         reply = await self._call(request, Kind.WRITE, timeout_s)
         return Stat.unpack(reply.body[0])
@@ -606,6 +653,11 @@ class Client:
 
         ``recursive`` first deletes its descendants in batches. That is not atomic, and it also
         deletes descendants that are created concurrently.
+
+        :param path: The absolute path of the znode.
+        :param version: The expected :attr:`Stat.version`, or -1 for any.
+        :param recursive: Whether to include all descendants.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         request = rq.Delete(self._full(checked_path(path)), version)
         try:
@@ -667,6 +719,11 @@ class Client:
         The listing has the znode first, then its descendants (only its children without
         ``recursive``). Above 10,000 znodes it is read in pages, so an entry may be newer than the
         listing's revision. Applying the stream's changes in order makes it consistent.
+
+        :param path: The absolute path of the znode.
+        :param recursive: Whether to include all descendants.
+        :param values: Whether to include the znodes' data.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         limit_s = self.limit_s(timeout_s)
         subscription = self._subscribe(path, recursive, values, listing=True)
@@ -700,11 +757,20 @@ class Client:
     async def history(
         self, path: str, *, before: int | None = None, limit: int = 100
     ) -> list[dict[str, Any]]:
-        """Return a znode's changes, newest first; see :meth:`Admin.history`."""
+        """Return a znode's changes, newest first; see :meth:`Admin.history`.
+
+        :param path: The absolute path of the znode.
+        :param before: Return only changes with a lower revision. None starts at the newest.
+        :param limit: How many changes to return.
+        """
         return await self.admin.history(path, before=before, limit=limit)
 
     async def why_session(self, session_id: int) -> dict[str, Any]:
-        """Why a session ended; see :meth:`Admin.why_session`."""
+        """Why a session ended; see :meth:`Admin.why_session`.
+
+        :param session_id: The session's id, as in :attr:`Client.session_id` or
+            :attr:`Stat.ephemeral_owner`.
+        """
         return await self.admin.why_session(session_id)
 
     # --- for recipes ---------------------------------------------------------------------------

@@ -59,7 +59,9 @@ def checked_credentials(auth: Iterable[tuple[str, str | bytes]]) -> list[Auth]:
 def digest_id(user: str, password: str, algorithm: str = "sha1") -> str:
     """Return the id for this user and password in a ``digest`` ACL entry.
 
-    ``algorithm`` is the servers' ``zookeeper.digest_algorithm``: sha1, sha256 or sha3-256.
+    :param user: The user's name.
+    :param password: The password, in plain text.
+    :param algorithm: The servers' ``zookeeper.digest_algorithm``: sha1, sha256 or sha3-256.
     """
     if algorithm not in DIGEST_ALGORITHMS:
         raise BadArgumentsError(f"the algorithm must be one of {', '.join(DIGEST_ALGORITHMS)}")

@@ -34,30 +34,28 @@ def connect(
 ) -> Client:
     """Create a client. Use it with ``async with``, or call ``start()`` and ``close()``.
 
-    ``hosts`` lists some or all servers and an optional chroot: "h1:2181,h2:2181/app", or
-    ``["h1:2181", "h2:2181/app"]``. The default is the environment variable COORD_HOSTS, or else
-    127.0.0.1:2181.
-
-    With ``background``, ``start()`` returns immediately and the client keeps connecting for as long
-    as it takes. Operations wait for the connection until their timeout.
-
-    ``session_timeout_s`` is how long the session outlives its last heartbeat. ``request_timeout_s``
-    is the default timeout of each operation.
-
-    With ``takeover_s``, for example 0.8, the session ends that many seconds after this process has
-    died, so that its holds pass on quickly. In return, a client that loses its connection gives up
-    its holds unless it reconnects in a little less than that time.
-
-    With ``session=False`` the client supports only admin calls and ``ReadLevel.STALE`` reads, which
-    work without a quorum.
-
-    ``tls`` encrypts the connections; :func:`tls_context` builds it from certificate files.
-
-    ``auth`` lists credentials as for :meth:`Client.add_auth`. If one is rejected, ``start()``
-    raises AuthFailedError. A ``background`` client closes instead, and later calls raise it.
-
-    ``default_acl`` is the ACL of znodes created without ``acl``, including missing parents and the
-    paths of new recipes.
+    :param hosts: Some or all of the servers, as ``"h1:2181,h2:2181"`` or as a list. The default
+        port is 2181. A trailing path, as in ``"h1,h2/app"``, is a chroot: it prefixes every path.
+        The default is the environment variable ``COORD_HOSTS``, or else ``127.0.0.1:2181``.
+    :param session_timeout_s: How many seconds the session outlives its last heartbeat. When it
+        ends, its ephemeral znodes are deleted and its locks pass on.
+    :param request_timeout_s: The default ``timeout_s`` of each request. ``math.inf`` means no
+        limit.
+    :param client_name: The session's name in the web UI and other diagnostics.
+    :param session: If False, the client supports only :class:`Admin` calls and
+        :attr:`ReadLevel.STALE` reads, but it can connect without a quorum.
+    :param tls: Encrypts the connections. :func:`tls_context` builds it from certificate files.
+    :param auth: Up to 16 credentials as for :meth:`Client.add_auth`, such as ``[("digest",
+        "user:password")]``. If one is rejected, ``start()`` raises AuthFailedError. A
+        ``background`` client closes instead, and later calls raise it.
+    :param default_acl: The ACL of znodes created without ``acl``, including missing parents and the
+        paths of new recipes. Without it, :meth:`Client.create` uses :data:`OPEN`.
+    :param background: If True, ``start()`` returns immediately and the client keeps connecting for
+        as long as it takes. Operations wait for the connection until their timeout.
+    :param takeover_s: If given, for example as 0.8, the session ends that many seconds after this
+        process has died, so that its holds pass on quickly. In return, a client that loses its
+        connection gives up its holds unless it reconnects in a little less than that time. It
+        ranges from 0.1 to the session timeout, and is at most 60.
     """
     _check(session_timeout_s if session else 0, request_timeout_s, client_name, tls)
     timeout_ms = round(session_timeout_s * 1_000) if session else 0

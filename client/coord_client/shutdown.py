@@ -53,6 +53,11 @@ def run(
     more later, kills the process. Ctrl-C also cancels ``main``, and raises ``SystemExit(130)``.
 
     Raises MisuseError outside the main thread and in a running event loop.
+
+    :param main: The program's main coroutine.
+    :param debug: Whether the event loop runs in debug mode, as for ``asyncio.run``.
+    :param loop_factory: A function that creates the event loop, as for ``asyncio.Runner``.
+    :param sigterm_status: The exit status after SIGTERM.
     """
     given: object = main
     if not asyncio.iscoroutine(given):
@@ -116,6 +121,8 @@ def exit_on_sigterm(*, status: int = 0) -> None:
     the process. Forked children do not inherit the handler.
 
     Raises MisuseError outside the main thread and in a running event loop.
+
+    :param status: The exit status after SIGTERM.
     """
     _check_caller("exit_on_sigterm()", "start the program with coord_client.run(main()) instead")
     _check_status(status)

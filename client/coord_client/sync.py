@@ -298,7 +298,7 @@ class SyncClient:
         return background, inner
 
     def call(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
-        """Run an operation of the asyncio client: ``client.call(lambda c: c.admin.status())``."""
+        """Run ``work`` with the asyncio client: ``client.call(lambda c: c.admin.status())``."""
         background, inner = self._started()
         check_callable("work", work)
         if not asyncio.iscoroutine(coroutine := work(inner)):

@@ -271,6 +271,7 @@ class SyncLiveConfig(SyncFollower[T, T]):
     def __init__(self, background: Background, client: Client, inner: LiveConfig[T]) -> None:
         super().__init__(background, client, inner, f"the configuration at {inner.path}")
         self.path: Final = inner.path
+        """The path that this object follows."""
 
     def start(self, timeout_s: float | None = None) -> Self:
         """Get the first value and follow changes.

@@ -25,7 +25,9 @@ class SyncReadWriteLock(Advised):
 
     def __init__(self, background: Background, client: Client, inner: ReadWriteLock) -> None:
         self.read: Final = SyncBaseLock(background, client, inner.read, SyncHold)
+        """The shared side."""
         self.write: Final = SyncBaseLock(background, client, inner.write, SyncHold)
+        """The exclusive side."""
 
 
 class SyncMultiHold(SyncHeld):
@@ -38,6 +40,7 @@ class SyncMultiHold(SyncHeld):
         super().__init__(background, inner)
         self._inner = inner
         self.tokens: Final = inner.tokens
+        """The fencing token of each lock path."""
 
     @property
     def is_held(self) -> bool:

@@ -114,7 +114,9 @@ class SyncHold(SyncHeld):
         super().__init__(background, inner)
         self._inner = inner
         self.token: Final = inner.token
+        """The fencing token of the grant."""
         self.path: Final = inner.path
+        """The path of the holder znode."""
 
     @property
     def is_held(self) -> bool:
@@ -249,7 +251,7 @@ class SyncElection(SyncLock):
     ``work`` runs on the calling thread. A thread cannot be cancelled, so ``work`` must return once
     ``is_held`` is False: ``while not leadership.wait_lost(timeout_s=1): ...``.
 
-    :meth:`cancel` makes ``run`` and ``run_forever`` return. On the leader it sets ``is_held`` to
+    ``cancel()`` makes ``run`` and ``run_forever`` return. On the leader it sets ``is_held`` to
     False, and the next leader is elected once ``work`` has returned.
     """
 
@@ -261,7 +263,7 @@ class SyncElection(SyncLock):
         return self._background.read_or(lambda: self._inner.is_leader, False)
 
     def campaign(self, timeout_s: float | None = None) -> SyncHold:
-        """Block until elected, and return the leadership. Raises as :meth:`acquire` does."""
+        """Block until elected, and return the leadership. Raises as ``acquire`` does."""
         return self.acquire(timeout_s)
 
     def leader(self) -> str | None:
@@ -307,7 +309,7 @@ class SyncElection(SyncLock):
         return leadership.is_held
 
     def run_forever(self, work: Callable[[SyncHold], object]) -> None:
-        """Call ``work(leadership)`` in each term, until :meth:`cancel` or the client's close.
+        """Call ``work(leadership)`` in each term, until ``cancel()`` or the client's close.
 
         If ``work`` returns or raises, the candidate resigns and campaigns again after a pause. An
         exception is logged, and while ``work`` keeps failing the pause grows to 30 seconds. Only

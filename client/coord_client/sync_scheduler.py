@@ -26,6 +26,7 @@ class SyncScheduledRun(SyncHold):
     def __init__(self, background: Background, inner: ScheduledRun) -> None:
         super().__init__(background, inner)
         self.due: Final = inner.due
+        """When the run was due."""
 
 
 class SyncScheduler(Cancellable):

@@ -144,9 +144,13 @@ class SyncJob(SyncHold):
     def __init__(self, background: Background, inner: Job) -> None:
         super().__init__(background, inner)
         self.id: Final = inner.id
+        """The id that the item got when it was added to the queue."""
         self.priority: Final = inner.priority
+        """The item's priority. A lower number is delivered first."""
         self.data: Final = inner.data
+        """The item's content."""
         self.attempt: Final = inner.attempt
+        """How often the item has been delivered, including this time, apart from shutdowns."""
 
     def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was lost.
@@ -248,6 +252,7 @@ class SyncPartition(SyncHold):
     def __init__(self, background: Background, inner: Partition) -> None:
         super().__init__(background, inner)
         self.name: Final = inner.name
+        """The partition's name."""
 
 
 class SyncPartitioner:

@@ -68,7 +68,10 @@ class Operations:
             )
 
     def add(self, operation: Operation) -> Self:
-        """Add an operation as a value, for example a hold's guard."""
+        """Add an operation as a value, for example a hold's guard.
+
+        :param operation: The operation, such as the result of :meth:`Hold.guard`.
+        """
         given: object = operation
         if not isinstance(given, Operation):
             kind = type(given).__name__
@@ -81,14 +84,22 @@ class Operations:
         return self
 
     def check(self, path: str, version: int = -1) -> Self:
-        """Require that the znode exists with this data version (-1 matches any)."""
+        """Require that the znode exists with this data version (-1 matches any).
+
+        :param path: The absolute path of the znode.
+        :param version: The expected :attr:`Stat.version`, or -1 for any.
+        """
         return self.add(Check(checked_path(path), version))
 
     def compare(self, path: str, field: str, relation: str, operand: int | bool | bytes) -> Self:
         """Require that a comparison of the znode's ``field`` with ``operand`` is true.
 
-        ``field`` is "exists" (bool), "value" (bytes), "version", "mzxid", "czxid" or "children".
-        ``relation`` is "=", "!=", "<" or ">". A missing znode satisfies only exists = False.
+        A missing znode satisfies only exists = False.
+
+        :param path: The absolute path of the znode.
+        :param field: "exists" (bool), "value" (bytes), "version", "mzxid", "czxid" or "children".
+        :param relation: "=", "!=", "<" or ">".
+        :param operand: The value on the right side of the comparison.
         """
         return self.add(Compare(checked_path(path), field, relation, operand))
 
@@ -105,14 +116,28 @@ class Operations:
         acl: Sequence[Acl] | None = None,
         ttl_s: float | None = None,
     ) -> Self:
-        """Create a znode. The result is a Created."""
+        """Create a znode. The result is a Created.
+
+        :param path: The absolute path. A sequential mode appends a number to it.
+        :param data: The znode's value.
+        :param mode: The type of the znode, such as ephemeral or sequential; see
+            :class:`CreateMode`.
+        :param acl: The znode's ACL. The default is the client's ``default_acl``, or :data:`OPEN`.
+        :param ttl_s: The time to live in seconds. The TTL modes require it, and the others refuse
+            it.
+        """
         checked_path(path, sequential=checked_mode(mode).is_sequential)
         acl = self.default_acl if acl is None else tuple(acl)
         create = Create(path, checked_data(data), acl, mode, ttl_ms_of(mode, ttl_s))
         return self.add(create)
 
     def set(self, path: str, data: bytes, *, version: int = -1) -> Self:
-        """Replace a znode's data. The result is a Stat."""
+        """Replace a znode's data. The result is a Stat.
+
+        :param path: The absolute path of the znode.
+        :param data: The znode's new value.
+        :param version: The expected :attr:`Stat.version`, or -1 for any.
+        """
         return self.add(Set(checked_path(path), checked_data(data), version))
 
     def put(self, path: str, data: bytes, *, make_parents: bool = False) -> Self:
@@ -120,16 +145,29 @@ class Operations:
 
         ``make_parents`` also creates missing ancestors, as part of the transaction. If a znode is
         missing, the commit takes several requests, so await it before any that must follow it.
+
+        :param path: The absolute path of the znode.
+        :param data: The znode's new value.
+        :param make_parents: Whether to create missing ancestors.
         """
         kind = PutWithParents if make_parents else Put
         return self.add(kind(checked_path(path), checked_data(data), -1))
 
     def set_acl(self, path: str, acl: Sequence[Acl], *, version: int = -1) -> Self:
-        """Replace a znode's ACL. The result is a Stat."""
+        """Replace a znode's ACL. The result is a Stat.
+
+        :param path: The absolute path of the znode.
+        :param acl: The entries of the new ACL.
+        :param version: The expected :attr:`Stat.aversion`, or -1 for any.
+        """
         return self.add(SetAcl(checked_path(path), tuple(acl), version))
 
     def delete(self, path: str, *, version: int = -1) -> Self:
-        """Delete a znode that has no children. The result is None."""
+        """Delete a znode that has no children. The result is None.
+
+        :param path: The absolute path of the znode.
+        :param version: The expected :attr:`Stat.version`, or -1 for any.
+        """
         return self.add(Delete(checked_path(path), version))
 
     def request(self) -> Multi:

@@ -9,41 +9,53 @@ from coord.model.znode import Stat
 
 
 class Node(NamedTuple):
-    """A znode as read at ``revision``. ``data`` is None only in listings without values."""
+    """A znode, as :meth:`Client.get` returns it."""
 
     path: str
+    """The znode's path, without the client's chroot."""
     data: bytes
+    """The znode's value."""
     stat: Stat
+    """The znode's metadata."""
     revision: int
+    """The revision of the tree at which the znode was read."""
 
 
 class Created(NamedTuple):
-    """The result of a create. ``path`` includes the sequence suffix, if any."""
+    """The result of a create."""
 
     path: str
+    """The new znode's path, including the number that a sequential mode has appended."""
     stat: Stat
+    """The znode's metadata."""
 
 
 class ListedNode(NamedTuple):
-    """One znode of a listing. ``data`` is None unless values were requested."""
+    """One znode of a listing."""
 
     path: str
+    """The znode's path, without the client's chroot."""
     data: bytes | None
+    """The znode's value, or None unless values were requested."""
     stat: Stat
+    """The znode's metadata."""
 
 
 class WatchChange(NamedTuple):
-    """One change. The optional fields are None unless the watch requested values.
-
-    ``prev_stat`` and ``prev_data`` describe the znode before the change.
-    """
+    """One change. The optional fields are None unless the watch requested values."""
 
     kind: ChangeKind
+    """What happened to the znode."""
     path: str
+    """The znode's path, without the client's chroot."""
     stat: Stat | None
+    """The metadata after the change; None for DELETED and CHILDREN."""
     data: bytes | None
+    """The value after the change; None for DELETED and CHILDREN."""
     prev_stat: Stat | None
+    """The metadata before the change; None for CREATED and CHILDREN."""
     prev_data: bytes | None
+    """The value before the change; None for CREATED and CHILDREN."""
 
 
 class WatchBatch(NamedTuple):
@@ -54,40 +66,52 @@ class WatchBatch(NamedTuple):
     """
 
     revision: int
+    """The revision of the changes or of the listing."""
     changes: tuple[WatchChange, ...]
+    """The changes, in the order in which they were applied."""
     listing: tuple[ListedNode, ...] | None
+    """The complete state if changes were missed; otherwise None."""
 
 
 class Listing(NamedTuple):
     """A subtree, or a znode and its children, at one revision."""
 
     revision: int
+    """The revision after which the stream's changes begin."""
     nodes: tuple[ListedNode, ...]
+    """The znode itself, followed by its children or descendants."""
 
 
 class Digest(NamedTuple):
-    """The hexadecimal checksum of a server's state at ``revision``.
-
-    ``samples`` holds checksums at fixed revisions, for comparing servers.
-    """
+    """The hexadecimal checksum of a server's state at ``revision``."""
 
     revision: int
+    """The revision that the server had applied."""
     digest: str
+    """The checksum. Servers at the same revision must have the same one."""
     samples: dict[int, str]
+    """The checksums at fixed earlier revisions, for comparing servers."""
 
 
 class Members(NamedTuple):
-    """The cluster's members. ``waiting`` lists servers that have asked to join."""
+    """The cluster's members."""
 
     members: list[dict[str, Any]]
+    """A description of each member."""
     is_joint: bool
+    """Whether a change is in progress that needs a majority of both the old and the new voters."""
     waiting: list[dict[str, Any]]
+    """The servers that have asked to join."""
 
 
 class LogRun(NamedTuple):
     """Consecutive log entries of one term and kind, the first with index ``first``."""
 
     first: int
+    """The log index of the first entry."""
     term: int
+    """The Raft term of the entries."""
     kind: int
+    """The number of the entries' type in the Raft log."""
     payloads: tuple[bytes, ...]
+    """The encoded content of each entry."""

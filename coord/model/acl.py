@@ -13,19 +13,28 @@ import msgpack
 from coord.model.networks import contains, ip_of, networks_around, parse_network
 
 READ: Final = 1
+"""Permission to read a znode's data, stat, ACL and child names, and to get its watch events."""
 WRITE: Final = 2
+"""Permission to set a znode's data."""
 CREATE: Final = 4
+"""Permission to create children of a znode."""
 DELETE: Final = 8
+"""Permission to delete children of a znode."""
 ADMIN: Final = 16
+"""Permission to set a znode's ACL and quota, and to read the ACL with its password hashes."""
 ALL: Final = 31
+"""All five permissions."""
 
 
 class Acl(NamedTuple):
-    """An ACL entry: grants the ``perms`` bits (READ … ADMIN) to ``scheme`` and ``id``."""
+    """One entry of an access control list. It grants permissions to an identity."""
 
     perms: int
+    """The permissions from ``coord.model.acl``, combined as in ``READ | WRITE``."""
     scheme: str
+    """The kind of identity, such as "world", "digest", "sasl", "x509", "ip" or "auth"."""
     id: str
+    """The identity within the scheme, such as "anyone" for "world" or "10.0.0.0/8" for "ip"."""
 
 
 Identity = tuple[str, str]

@@ -19,7 +19,9 @@ class CoordError(Exception):
     """The base class of all coord errors."""
 
     code: ClassVar[int] = -1
+    """The error's number in the native protocol."""
     zookeeper_code: ClassVar[int] = -1
+    """The number that a ZooKeeper client gets for this error."""
     definite: bool = False
     """True if the operation certainly had no effect, so that a retry is safe."""
     limit: str = ""
@@ -44,13 +46,19 @@ class NoNodeError(RequestError):
 
 
 class NoAuthError(RequestError):
-    """The caller lacks the required permission."""
+    """The caller lacks the required permission.
+
+    The znode's ACL or the user's roles do not allow the operation, or a login is required.
+    """
 
     code = zookeeper_code = -102
 
 
 class BadVersionError(RequestError):
-    """The znode's version differs from the expected version."""
+    """The znode's version differs from the expected version.
+
+    Read the znode again before a retry.
+    """
 
     code = zookeeper_code = -103
 
@@ -68,7 +76,10 @@ class NodeExistsError(RequestError):
 
 
 class NotEmptyError(RequestError):
-    """The znode to delete has children."""
+    """The znode to delete has children.
+
+    Delete them first, or pass ``recursive=True``.
+    """
 
     code = zookeeper_code = -111
 
@@ -142,6 +153,9 @@ class TransactionError(RequestError):
     def __init__(self, message: str, results: tuple[int, ...] = ()) -> None:
         super().__init__(message)
         self.results = results
+        """0 for each operation before the failed one, then that one's :attr:`~CoordError.code`,
+        and -2 for each later one. None of them was applied.
+        """
 
 
 class GuardError(RequestError):

@@ -10,9 +10,13 @@ class ChangeKind(IntEnum):
     """Kinds of change; values are ZooKeeper's event types."""
 
     CREATED = 1
+    """The znode was created."""
     DELETED = 2
+    """The znode was deleted."""
     DATA = 3
+    """The znode's data was set."""
     CHILDREN = 4
+    """A child of the znode was created or deleted."""
     ACL = 20
     """Recorded in history; ZooKeeper fires no watch for it."""
 

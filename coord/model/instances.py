@@ -135,15 +135,23 @@ class Instance:
     """One instance of a service. Construction validates each field or raises BadArgumentsError."""
 
     service: str
+    """The service's name."""
     address: str
+    """The host name or IP address at which consumers reach the instance."""
     port: int
+    """The port at which consumers reach the instance."""
     id: str = ""
     """Unique within the service. The default is made from the address and the port."""
     weight: int = 1
+    """The instance's relative share of the requests, from 1 to 256."""
     tags: tuple[str, ...] = ()
+    """Labels by which consumers select instances."""
     backup: bool = False
+    """Whether the instance is used only when no other is available."""
     healthy: bool = True
+    """Whether the instance is able to serve requests."""
     draining: bool = False
+    """Whether the instance should get no new requests, for example because it is about to stop."""
     failure: str = ""
     """Why a check last failed. This is free text on one line, so quote or escape it."""
     failure_ms: int = 0

@@ -24,12 +24,11 @@ NO_SESSION = SessionId(0)
 
 
 class ReadLevel(IntEnum):
-    """The consistency of a read.
-
-    LINEARIZABLE reflects every write acknowledged before the read was sent. SESSION reflects at
-    least everything that this session has seen. STALE returns the server's local state.
-    """
+    """The consistency of a read."""
 
     LINEARIZABLE = 0
+    """Reflects every write that was acknowledged to any client before the read was sent."""
     SESSION = 1
+    """Reflects all that this session has written or seen, but can miss other clients' writes."""
     STALE = 2
+    """Reflects what the connected server has applied. It works without a quorum."""

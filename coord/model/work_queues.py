@@ -29,14 +29,20 @@ _SKIPPED_NUMBERS_MAX: Final = 256
 
 
 class DeadLetter(NamedTuple):
-    """An item that has used up its attempts. ``time_ms`` is when the queue gave up on it."""
+    """An item that has used up its attempts."""
 
     id: str
+    """The id that the item got when it was added to the queue."""
     data: bytes
+    """The item's content."""
     priority: int
+    """The item's priority. A lower number is delivered first."""
     attempts: int
+    """How many attempts the item has used."""
     time_ms: int
+    """When the queue gave up on the item, in milliseconds since the epoch."""
     path: str
+    """The path of the znode that stores the dead letter."""
 
 
 def letter_of(path: str, data: bytes, stat: Stat) -> DeadLetter:

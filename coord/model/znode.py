@@ -36,12 +36,19 @@ class CreateMode(IntEnum):
     """The type of a znode. The values are ZooKeeper's create flags."""
 
     PERSISTENT = 0
+    """The znode stays until a client deletes it."""
     EPHEMERAL = 1
+    """The znode is deleted when the session that created it ends. It cannot have children."""
     PERSISTENT_SEQUENTIAL = 2
+    """Persistent, with a ten-digit number appended to the name. It increases within the parent."""
     EPHEMERAL_SEQUENTIAL = 3
+    """Ephemeral, with a number appended as for :attr:`PERSISTENT_SEQUENTIAL`."""
     CONTAINER = 4
+    """The znode is deleted some time after its last child has been deleted."""
     PERSISTENT_TTL = 5
+    """The znode is deleted once it has no children and has not changed for ``ttl_s`` seconds."""
     PERSISTENT_SEQUENTIAL_TTL = 6
+    """Like :attr:`PERSISTENT_TTL`, with a number appended as for :attr:`PERSISTENT_SEQUENTIAL`."""
 
     @property
     def is_ephemeral(self) -> bool:
@@ -64,24 +71,30 @@ class CreateMode(IntEnum):
 
 
 class Stat(NamedTuple):
-    """Metadata as a client sees it.
-
-    ``cversion`` and ``num_children`` together give the number of children ever created, which
-    therefore needs no field of its own; see ``cversion_of``.
-    Times are wall-clock milliseconds, for display only.
-    """
+    """A znode's metadata. Its times come from a wall clock, so order changes by revision."""
 
     czxid: int
+    """The revision that created the znode."""
     mzxid: int
+    """The revision that last set the data, or else the one that created the znode."""
     ctime_ms: int
+    """When the znode was created, in milliseconds since the epoch."""
     mtime_ms: int
+    """When the data was last set, in milliseconds since the epoch."""
     version: int
+    """How often the data has changed. Pass it as ``version`` to make a write conditional."""
     cversion: int
+    """How often a child has been created or deleted, wrapped to a signed 32-bit integer."""
     aversion: int
+    """How often the ACL has changed."""
     ephemeral_owner: int
+    """The id of the session that owns an ephemeral znode; 0 for a persistent one."""
     data_length: int
+    """The size of the data in bytes."""
     num_children: int
+    """The number of children."""
     pzxid: int
+    """The revision that last created or deleted a child, or else ``czxid``."""
 
     def pack(self) -> bytes:
         """The 68-byte wire and disk form."""

@@ -24,7 +24,9 @@ class Session(NamedTuple):
     """An open session, as listed by :meth:`Cluster.sessions`."""
 
     session_id: int
+    """The session's id."""
     client_name: str
+    """The ``client_name`` that the client connected with."""
 
 
 ClientRef = Client | SyncClient | Session | str
@@ -37,6 +39,8 @@ class Cluster:
     Use the ``coord_cluster`` fixture or ``with Cluster() as cluster``. Methods may be called from
     any thread or coroutine. They return when the fault has taken effect on the servers and, if a
     quorum remains, a leader has been elected.
+
+    :param servers: The number of servers.
     """
 
     def __init__(self, servers: int = 3) -> None:
@@ -144,6 +148,8 @@ class Cluster:
 
         Its session ends after its ``takeover_s``, or else after its timeout. The client reaches no
         server until :meth:`heal`, but a new client of the same name does.
+
+        :param client: A client, a :class:`Session` or a ``client_name``.
         """
         self._run(self._controller.crash({each.session_id for each in self._sessions_of(client)}))
 
@@ -152,6 +158,8 @@ class Cluster:
 
         The given servers reach each other but no other server. The given clients reach no server.
         Repeated calls add partitions.
+
+        :param targets: The servers and clients to cut off.
         """
         if not targets:
             raise MisuseError("partition() needs at least one server id or client")
@@ -167,7 +175,10 @@ class Cluster:
         self._run(self._controller.partition(servers, clients))
 
     def kill(self, server: int) -> None:
-        """Crash a server. :meth:`heal` restarts it with its data."""
+        """Crash a server. :meth:`heal` restarts it with its data.
+
+        :param server: The server's id.
+        """
         self._run(self._controller.kill([self._server(server)]))
 
     def kill_leader(self) -> int:

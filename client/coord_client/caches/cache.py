@@ -66,6 +66,7 @@ class Cache:
         check_async_client(client)
         self._client = client
         self.path: Final = checked_path(path)
+        """The path that this object follows."""
         self._forks = fork_count()
         self._lock = native_lock()
         """Hides a partly applied revision from other threads."""
@@ -386,7 +387,11 @@ class Updates:
 
 
 class NodeCache(Cache):
-    """A local copy of one znode."""
+    """A local copy of one znode.
+
+    :param client: The client whose session is used.
+    :param path: The absolute path of the znode.
+    """
 
     _SCOPE = Scope.NODE
 
@@ -399,7 +404,11 @@ class NodeCache(Cache):
 
 
 class ChildrenCache(Cache):
-    """A local copy of a znode's children. Snapshots also include the parent; updates do not."""
+    """A local copy of a znode's children. Snapshots also include the parent; updates do not.
+
+    :param client: The client whose session is used.
+    :param path: The absolute path of the znode.
+    """
 
     _SCOPE = Scope.CHILDREN
 
@@ -418,7 +427,11 @@ class ChildrenCache(Cache):
 
 
 class TreeCache(Cache):
-    """A local copy of a znode and all its descendants."""
+    """A local copy of a znode and all its descendants.
+
+    :param client: The client whose session is used.
+    :param path: The absolute path of the znode.
+    """
 
     _SCOPE = Scope.TREE
 

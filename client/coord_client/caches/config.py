@@ -130,13 +130,19 @@ class _ConfigCache(NodeCache):
 class LiveConfig(Generic[T]):
     """A znode's decoded value, kept current. Use ``async with`` and read ``value``.
 
-    ``decode`` is "json", "toml" or a function of the znode's bytes. ``convert`` turns its result
-    into the application's type. If either raises, or the znode is deleted, the error is reported
-    and the last good value is kept.
+    If ``decode`` or ``convert`` raises, or the znode is deleted, the error is reported and the last
+    good value is kept.
 
     Each good value is saved to ``file``. Until the cluster provides one, the value comes from that
     file, or else from ``default``, which is used as given. The default stands for an absent znode;
     :meth:`require` refuses it while the znode is unread, unreadable or invalid.
+
+    :param client: The client whose session is used.
+    :param path: The absolute path of the znode.
+    :param decode: "json", "toml" or a function of the znode's bytes.
+    :param convert: A function that turns the result of ``decode`` into the application's type.
+    :param default: The value of an absent znode. It is not decoded or converted.
+    :param file: A local file that keeps the last good value for a start during an outage.
     """
 
     def __init__(
@@ -158,6 +164,7 @@ class LiveConfig(Generic[T]):
             check_function("convert", convert)
         self._client = client
         self.path: Final = path
+        """The path that this object follows."""
         self._decoder = decoder
         self._convert = convert
         self._file = None if file is None else Path(file).absolute()
@@ -333,7 +340,12 @@ class LiveConfig(Generic[T]):
         return ConfigValues(self._cache.changes(), lambda: self._value)
 
     async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """Wait as Cache.wait_for does; return ``value``."""
+        """Wait as Cache.wait_for does; return ``value``.
+
+        :param revision: The revision to reach, such as the :attr:`Stat.mzxid` of a write. None
+            means every write that was acknowledged before the call.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         await self._cache.wait_for(revision, timeout_s)
         return self.value
 

@@ -14,21 +14,32 @@ class CachedNode(NamedTuple):
     """A cached znode. It omits the Stat fields that can change without a watch event."""
 
     path: str
+    """The znode's path, without the client's chroot."""
     data: bytes
+    """The znode's value."""
     version: int
+    """How often the data has changed. Pass it as ``version`` to make a write conditional."""
     czxid: int
+    """The revision that created the znode."""
     mzxid: int
+    """The revision that last set the data, or else the one that created the znode."""
     ctime_ms: int
+    """When the znode was created, in milliseconds since the epoch."""
     mtime_ms: int
+    """When the data was last set, in milliseconds since the epoch."""
     ephemeral_owner: int
+    """The id of the session that owns an ephemeral znode; 0 for a persistent one."""
 
 
 class CacheChange(NamedTuple):
     """A znode before and after an update. None means that it does not exist."""
 
     path: str
+    """The znode's path, without the client's chroot."""
     old: CachedNode | None
+    """The znode before the update; None if it is new to the cache."""
     new: CachedNode | None
+    """The znode after the update; None if it is gone."""
 
     @property
     def kind(self) -> ChangeKind:
@@ -42,7 +53,9 @@ class CacheUpdate(NamedTuple):
     """The changes that bring a cache to ``revision``: one for each znode, sorted by path."""
 
     revision: int
+    """The cache's revision after the update."""
     changes: tuple[CacheChange, ...]
+    """One change for each affected znode."""
 
 
 def merge(pending: dict[str, CacheChange], change: CacheChange) -> None:
@@ -132,6 +145,7 @@ class Snapshot(Mapping[str, CachedNode]):
     def __init__(self, contents: Contents, revision: int) -> None:
         self._contents = contents
         self.revision = revision
+        """The cache's revision when the snapshot was taken."""
 
     def children(self, path: str) -> list[str]:
         """Return the sorted names of a znode's cached children."""

@@ -43,6 +43,7 @@ class Pick:
 
     def __init__(self, instance: Instance, finish: Callable[[bool | None], None]) -> None:
         self.instance: Final = instance
+        """The :class:`Instance` to send the request to."""
         self._finish = [finish]
 
     def succeed(self) -> None:
@@ -71,6 +72,14 @@ class Balancer:
     After ``eject_after`` consecutive failures an instance gets no requests for ``eject_s``. If its
     next request fails too, that time doubles, up to eight times ``eject_s``. Ejected instances are
     still used when there is no other.
+
+    :param view: The :class:`ServiceView`, of either client, to choose from.
+    :param policy: "round_robin", "weighted", "least_outstanding", "fastest" or "consistent_hash".
+        :doc:`/guide/discovery` compares them.
+    :param tags: Only instances with all these tags are chosen.
+    :param eject_after: The number of consecutive failures that ejects an instance.
+    :param eject_s: For how many seconds an instance is ejected at first.
+    :param clock: A function that returns monotonic seconds. Tests can replace it.
     """
 
     def __init__(

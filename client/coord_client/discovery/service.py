@@ -36,6 +36,20 @@ class Service:
 
     The instance is registered again after a session expiry, or if its znode is deleted. A change
     that times out is still published when the cluster returns.
+
+    :param client: The client whose session is used.
+    :param name: The service's name.
+    :param address: The host name or IP address at which consumers reach the instance.
+    :param port: The port at which consumers reach the instance.
+    :param id: A name that is unique within the service. The default is made from the address and
+        the port.
+    :param weight: The instance's relative share of the requests, from 1 to 256.
+    :param tags: Labels by which consumers select instances.
+    :param backup: Whether the instance is used only when no other is available.
+    :param healthy: Whether the instance is able to serve requests.
+    :param root: The znode under which services are registered.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
+    :param meta: Key-value metadata, such as a version or a zone.
     """
 
     def __init__(
@@ -104,7 +118,12 @@ class Service:
     async def set_health(
         self, healthy: bool, failure: str | None = None, *, timeout_s: float | None = None
     ) -> None:
-        """Publish the result of a health check. A ``failure`` stays until it is replaced."""
+        """Publish the result of a health check. A ``failure`` stays until it is replaced.
+
+        :param healthy: Whether the instance is able to serve requests.
+        :param failure: Why the check failed.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         if failure is None:
             self._change(healthy=healthy)
         else:
@@ -121,7 +140,14 @@ class Service:
         meta: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
     ) -> None:
-        """Change the given fields. ``meta`` replaces all metadata."""
+        """Change the given fields. ``meta`` replaces all metadata.
+
+        :param weight: The instance's relative share of the requests, from 1 to 256.
+        :param tags: Labels by which consumers select instances.
+        :param backup: Whether the instance is used only when no other is available.
+        :param meta: Key-value metadata, such as a version or a zone.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         given = {"weight": weight, "tags": tags, "backup": backup, "meta": meta}
         self._change(**{name: value for name, value in given.items() if value is not None})
         await self._wait_published(timeout_s)
@@ -200,6 +226,11 @@ async def drain(client: Client, name: str, instance_id: str, *, root: str = SERV
 
     ``@HOST:PORT`` instead of an id drains every instance with that address.
     Raises NoNodeError if the service does not exist.
+
+    :param client: The client whose session is used.
+    :param name: The service's name.
+    :param instance_id: The instance's id, or ``@HOST:PORT``.
+    :param root: The znode under which services are registered.
     """
     steps = steps_of(client, service_path(root, name), Group.KIND, None)
     limit_s = client.limit_s(None)
@@ -214,7 +245,13 @@ async def drain(client: Client, name: str, instance_id: str, *, root: str = SERV
 async def undrain(
     client: Client, name: str, instance_id: str, *, root: str = SERVICES_ROOT
 ) -> bool:
-    """Undo :func:`drain`. Returns False if the instance was not drained that way."""
+    """Undo :func:`drain`. Returns False if the instance was not drained that way.
+
+    :param client: The client whose session is used.
+    :param name: The service's name.
+    :param instance_id: The instance's id, or ``@HOST:PORT``.
+    :param root: The znode under which services are registered.
+    """
     try:
         await client.delete(drain_marker_of(service_path(root, name), instance_id))
     except NoNodeError:

@@ -14,6 +14,7 @@ class ServiceState:
     """An immutable snapshot of one service. Instances are sorted by id."""
 
     name: str
+    """The service's name."""
     instances: tuple[Instance, ...] = ()
     """All registered instances, whatever their status."""
     lost: tuple[Instance, ...] = ()
@@ -34,7 +35,10 @@ class ServiceState:
         return self.select()
 
     def select(self, *tags: str) -> tuple[Instance, ...]:
-        """Like :meth:`healthy`, but with backups only if there is no other instance."""
+        """Like :meth:`healthy`, but with backups only if there is no other instance.
+
+        :param tags: Only instances with all these tags are returned.
+        """
         healthy = self.healthy(*tags)
         return tuple(each for each in healthy if not each.backup) or healthy
 

@@ -74,7 +74,11 @@ class View(Generic[T]):
         cache.on_change(self._apply)
 
     async def start(self, timeout_s: float | None = None, *, wait: bool = True) -> Self:
-        """Load the view and keep it current; see Cache.start."""
+        """Load the view and keep it current; see Cache.start.
+
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        :param wait: Whether to wait for the cluster, instead of continuing in the background.
+        """
         await self._cache.start(timeout_s, wait=wait)
         self._is_started = True
         return self
@@ -120,7 +124,12 @@ class View(Generic[T]):
         return states
 
     async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """Wait as Cache.wait_for does; return the state."""
+        """Wait as Cache.wait_for does; return the state.
+
+        :param revision: The revision to reach, such as the :attr:`Stat.mzxid` of a write. None
+            means every write that was acknowledged before the call.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         await self._cache.wait_for(revision, timeout_s)
         return self._value
 
@@ -195,7 +204,14 @@ class View(Generic[T]):
 
 
 class ServiceView(View[ServiceState]):
-    """The instances of one service, which need not exist yet."""
+    """The instances of one service, which need not exist yet.
+
+    :param client: The client whose session is used.
+    :param name: The service's name.
+    :param root: The znode under which services are registered.
+    :param retain_s: If most instances lose their sessions together, they stay available until this
+        many seconds after the first one has returned.
+    """
 
     def __init__(
         self, client: Client, name: str, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
@@ -203,6 +219,7 @@ class ServiceView(View[ServiceState]):
         cache = TreeCache(client, service_path(root, name))
         super().__init__(client, cache, root, ServiceState(name), retain_s)
         self.name: Final = name
+        """The service's name."""
 
     @property
     def state(self) -> ServiceState:
@@ -214,7 +231,13 @@ class ServiceView(View[ServiceState]):
 
 
 class Catalog(View[Mapping[str, ServiceState]]):
-    """The instances of all services under ``root``."""
+    """The instances of all services under ``root``.
+
+    :param client: The client whose session is used.
+    :param root: The znode under which services are registered.
+    :param retain_s: If most instances lose their sessions together, they stay available until this
+        many seconds after the first one has returned.
+    """
 
     def __init__(
         self, client: Client, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
@@ -227,7 +250,10 @@ class Catalog(View[Mapping[str, ServiceState]]):
         return self._current()
 
     def get(self, name: str) -> ServiceState:
-        """Return a service's state, which is empty if the service does not exist."""
+        """Return a service's state, which is empty if the service does not exist.
+
+        :param name: The service's name.
+        """
         return self.services.get(name) or ServiceState(name)
 
     def dump(self) -> dict[str, Any]:

@@ -38,7 +38,12 @@ _PARTICIPANT: Final = re.compile(r"p(\d+)-(\d+)")
 
 
 class Barrier:
-    """Blocks :meth:`wait` from :meth:`create` until :meth:`remove`. It outlives its creator."""
+    """Blocks :meth:`wait` from :meth:`create` until :meth:`remove`. It outlives its creator.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
+    """
 
     KIND = "barrier"
 
@@ -134,6 +139,11 @@ class DoubleBarrier:
 
     The path is reusable: further participants wait for the next round. Each participant needs its
     own DoubleBarrier object.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param parties: The number of participants in a round.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     KIND = "double barrier"

@@ -21,6 +21,10 @@ class Counter:
     """An integer that starts at 0. A change that returns was applied exactly once.
 
     A change that is cancelled, or whose error is not ``definite``, is applied at most once.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     KIND = "counter"
@@ -43,7 +47,11 @@ class Counter:
         return await self._change(lambda value: value + amount, timeout_s) + amount
 
     async def set(self, value: int, *, timeout_s: float | None = None) -> int:
-        """Replace the value and return the previous one."""
+        """Replace the value and return the previous one.
+
+        :param value: The new value.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         checked_int("value", value)
         return await self._change(lambda _: value, timeout_s)
 

@@ -55,6 +55,11 @@ class LeaderElection(Lock):
     Entering waits until this candidate is elected, and leaving resigns. Leadership survives
     reconnects, server failures and Raft leader changes. It is lost when the session ends or, by the
     local clock, may have expired.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param identity: The name by which others see this process.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     KIND = _RECIPE = "election"
@@ -91,7 +96,10 @@ class LeaderElection(Lock):
             log.info("resigned the leadership of %s with token %d", self._path, leadership.token)
 
     async def campaign(self, timeout_s: float | None = None) -> Hold:
-        """Wait to be elected; see :meth:`Lock.acquire`."""
+        """Wait to be elected; see :meth:`BaseLock.acquire`.
+
+        :param timeout_s: The time limit in seconds. None means no limit.
+        """
         return await self.acquire(timeout_s)
 
     async def leader(self) -> str | None:

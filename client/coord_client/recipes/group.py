@@ -49,7 +49,12 @@ _Members = Mapping[str, bytes]
 
 
 class Group:
-    """A set of named members with data, stored as ephemeral znodes under ``path``."""
+    """A set of named members with data, stored as ephemeral znodes under ``path``.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
+    """
 
     KIND = "group"
 
@@ -70,6 +75,11 @@ class Group:
 
         With ``background``, returns immediately and joins as soon as the cluster and the name are
         available. Refusals are logged and retried; see :attr:`Membership.is_member`.
+
+        :param name: The member's name, which is unique within the group.
+        :param data: What others see about the member, such as its address.
+        :param wait: Whether to wait for a name that is taken.
+        :param background: Whether to return before the member has joined.
         """
         path = checked_path(join(self._path, checked_member_name(name)))
         membership = Membership(
@@ -287,7 +297,10 @@ class Membership:
             )
 
     async def update(self, data: bytes) -> None:
-        """Change the member's data. A member that has lost its znode rejoins with this data."""
+        """Change the member's data. A member that has lost its znode rejoins with this data.
+
+        :param data: What others see about the member, such as its address.
+        """
         self._data = checked_data(data)
         if self._has_left and self._rejoining is None:
             warn_once(self._client, f"not updating {self._path}, which has left; join again first")
@@ -370,6 +383,7 @@ class GroupView:
         self._failure: CoordError | None = None
         self._client = client
         self.path: Final = path
+        """The path that this object follows."""
         self._not_entered = f"the view of {path} is not open: enter it with `with` or `async with`"
         self._roster = _Roster(client, path)
         self._lock = native_lock()

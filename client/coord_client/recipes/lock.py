@@ -26,8 +26,11 @@ class Holder(NamedTuple):
     """The current owner of a lock or leadership."""
 
     data: bytes
+    """The ``data`` of the holder's lock, or the leader's encoded identity."""
     token: int
+    """The fencing token of the grant."""
     session_id: int
+    """The id of the holder's session."""
 
 
 H = TypeVar("H", bound=Held)
@@ -157,6 +160,11 @@ class Lock(BaseLock[Hold]):
 
     Use the path for nothing else. The lock is not reentrant. Tasks can share a Lock object: their
     ``async with`` blocks run one at a time, even if a hold is lost.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param data: Describes this contender to other clients, for example by its host name.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     KIND = "lock"

@@ -48,7 +48,12 @@ class MultiHold(Held):
         return [hold.guard() for hold in self._holds]
 
     async def wait_lost(self, *, margin_s: float = 0.0, timeout_s: float | None = None) -> bool:
-        """Wait for the loss of any lock; see Hold.wait_lost."""
+        """Wait for the loss of any lock; see Hold.wait_lost.
+
+        :param margin_s: How many seconds before a possible loss to return, to leave time for a
+            clean stop.
+        :param timeout_s: The time limit in seconds. None means no limit.
+        """
         results: list[bool] = []
 
         async def wait(hold: Hold) -> None:
@@ -77,6 +82,11 @@ class MultiLock(BaseLock[MultiHold]):
 
     The locks are taken in sorted order, so multi-locks cannot deadlock each other. A call that
     fails, times out or is cancelled releases those that it had taken.
+
+    :param client: The client whose session is used.
+    :param paths: The path of each lock.
+    :param data: Describes this contender to other clients, for example by its host name.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     _RECIPE = "multi_lock"

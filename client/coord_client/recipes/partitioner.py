@@ -55,6 +55,7 @@ class Partition(Hold):
     def __init__(self, client: Client, record: Created) -> None:
         super().__init__(client, record, record.path)
         self.name: Final = name_of(record.path)
+        """The partition's name."""
         self.defer_release()
 
 
@@ -78,7 +79,14 @@ class _Members(Group):
 
 
 class Partitioner:
-    """Gives each partition to one member at a time, and rebalances as members join and leave."""
+    """Gives each partition to one member at a time, and rebalances as members join and leave.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param partitions: The names of the partitions that this member can take, at most 4,096.
+    :param identity: The name by which others see this process.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
+    """
 
     KIND = "partitioner"
 

@@ -42,6 +42,25 @@ class Scheduler:
     """Starts each run of a job in at most one of the processes that use ``path``.
 
     ``await Scheduler(client, "/cron/report", every_s=60).run_forever(work)``
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param cron: An expression as for ``coord cron``. Without the extra ``cron``, it raises
+        ConfigError.
+    :param every_s: Instead of ``cron``, whole seconds up to 366 days. Runs are due at its multiples
+        since 1970-01-01 UTC, whenever the program started.
+    :param timezone: The zone of ``cron`` and of :attr:`ScheduledRun.due`. Zones other than UTC need
+        the system's zone database or the package ``tzdata``.
+    :param identity: The name of this process in the history. The default is ``host:pid``.
+    :param allow_overlap: Whether a run starts while an earlier one is active, instead of being
+        skipped. Several guards can then be valid at once.
+    :param max_delay_s: How many seconds late the most recent due run may start.
+    :param max_runtime_s: After how many seconds a run is told to stop, and counts as ``timed_out``.
+        None means no limit.
+    :param drain_s: How long an orderly end lets a run continue before telling it to stop. It is
+        part of the 5 seconds that an exit waits for a daemon thread.
+    :param keep: The number of history entries, at most 1,000.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     def __init__(

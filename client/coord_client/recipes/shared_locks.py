@@ -102,6 +102,12 @@ class Semaphore(_SharedLock):
     """Admits up to ``permits`` holders, in request order: ``async with semaphore as hold``.
 
     Each hold has its own token. Tasks can share the object.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param permits: How many holders there can be at once. All clients must give the same number.
+    :param data: Describes this contender to other clients, for example by its host name.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     _RECIPE = "semaphore"
@@ -126,6 +132,11 @@ class ReadWriteLock(Advised):
     """Admits many readers or one writer, in request order: ``async with lock.read as hold``.
 
     Tasks can share the object. It is not reentrant, and a reader cannot upgrade to a writer.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param data: Describes this contender to other clients, for example by its host name.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
 
     _ADVICE = READ_WRITE_ADVICE

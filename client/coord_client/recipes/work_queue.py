@@ -107,7 +107,9 @@ class Job(Hold):
         self.id: Final = name_of(claim.path)
         """What :meth:`WorkQueue.put` returned. A redelivered item keeps its id."""
         self.priority: Final = int(self.id[:3])
+        """The item's priority. A lower number is delivered first."""
         self.data: Final = data
+        """The item's content."""
 
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was lost.
@@ -142,6 +144,10 @@ class Job(Hold):
         """Atomically replace the item with a new one, and return its id. Raises as ``ack`` does.
 
         The new item starts again at its first attempt.
+
+        :param delay_s: How many seconds pass, by the cluster's clock, before the item can be
+            delivered.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         _check_delay(delay_s)
         async with self._settling("retry", timeout_s) as removal:
@@ -264,7 +270,16 @@ class Job(Hold):
 
 
 class WorkQueue:
-    """Delivers each item to one consumer at a time, until a consumer acknowledges it."""
+    """Delivers each item to one consumer at a time, until a consumer acknowledges it.
+
+    :param client: The client whose session is used.
+    :param path: The recipe's znode. All participants give the same path.
+    :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
+    :param max_attempts: After how many failed deliveries an item becomes a dead letter. None means
+        no limit.
+    :param backoff_s: How many seconds a failed job waits. The wait doubles with each failure, up to
+        a minute.
+    """
 
     KIND = WORK_QUEUE
 
@@ -301,9 +316,15 @@ class WorkQueue:
         delay_s: float = 0.0,
         timeout_s: float | None = None,
     ) -> str:
-        """Add an item and return its id. A lower ``priority`` (0 to 999) is delivered first.
+        """Add an item and return its id.
 
         If the call is cancelled or its error is not ``definite``, the item is added at most once.
+
+        :param data: The item's content, which the consumer gets as :attr:`Job.data`.
+        :param priority: From 0 to 999. A lower number is delivered first.
+        :param delay_s: How many seconds pass, by the cluster's clock, before the item can be
+            delivered.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         data = checked_data(data)
         priority = checked_int("priority", priority, 0, PRIORITY_MAX)
@@ -354,6 +375,9 @@ class WorkQueue:
         """Atomically turn a dead letter into a new item, and return its id.
 
         Raises NoNodeError if the letter has been requeued or discarded already.
+
+        :param letter: An item that :meth:`dead_letters` returned.
+        :param timeout_s: The time limit in seconds. None means the client's default.
         """
         self._deliveries.check_letter(letter)
         move = partial(requeue, self._dir.steps(), letter)
@@ -363,7 +387,11 @@ class WorkQueue:
             return item
 
     async def discard(self, letter: DeadLetter, *, timeout_s: float | None = None) -> None:
-        """Delete a dead letter. Raises NoNodeError as :meth:`requeue` does."""
+        """Delete a dead letter. Raises NoNodeError as :meth:`requeue` does.
+
+        :param letter: An item that :meth:`dead_letters` returned.
+        :param timeout_s: The time limit in seconds. None means the client's default.
+        """
         self._deliveries.check_letter(letter)
         await self._client.delete(letter.path, timeout_s=timeout_s)
 

@@ -25,14 +25,21 @@ class RunRecord:
     status: str
     """running, succeeded, failed, timed_out, stopped, lost, skipped or missed."""
     host: str | None = None
+    """The identity of the process that got the run; None if it did not start."""
     started: float | None = None
+    """When the run started, in seconds since the epoch; None if it did not."""
     duration_s: float | None = None
+    """How many seconds the run took, if that is known."""
     exit_code: int | None = None
+    """The exit status of a command that ``coord cron`` ran, if that is known."""
     detail: str | None = None
+    """More about the outcome, such as the exception of a failed run."""
     until: int | None = None
     """The last due time, if ``count`` is above 1."""
     count: int = 1
+    """The number of runs that this record stands for."""
     count_is_exact: bool = True
+    """False if there were too many runs to count, so that ``count`` is a lower bound."""
 
     def describe(self, schedule: Schedule) -> str:
         """What the status does not say. May be empty.
