@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import sys
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parent / "_ext"))
+
 project = "coord"
 author = "the coord maintainers"
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "python_links"]
 root_doc = "index"
 html_theme = "furo"
 html_title = "coord"
 html_copy_source = False
 html_show_sphinx = False
+python_maximum_signature_line_length = 90
+python_use_unqualified_type_names = True
+toc_object_entries_show_parents = "hide"
 myst_heading_anchors = 3
 suppress_warnings = ["myst.xref_missing"]  # links out of docs/; tests/test_docs.py checks them
 autodoc_member_order = "bysource"

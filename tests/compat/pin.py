@@ -87,7 +87,7 @@ def _pin(commit, scratch):
             with Server(scratch / ending, settings=LARGE_REQUESTS | settings) as server:
                 asyncio.run(_pin_data(source, server, realm, ending, target))
     described = surface.describe(source, scratch)
-    command = ["git", "-C", ROOT, "show", f"{commit}:docs/reference/python.md"]
+    command = ["git", "-C", ROOT, "grep", "-h", "", commit, "--", "docs/reference/python*"]
     reference = subprocess.check_output(command, text=True)
     earlier = {name for each in releases() for name in each.read("surface.json")["python"]}
     for section in ("python", "limits"):
