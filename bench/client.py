@@ -44,11 +44,11 @@ class Case(NamedTuple):
 
 
 CONTENDED_LOCK: Final = Case("lock, 8 contenders", "lock", 8)
+"""Measured by ``bench.run``, with this module's clients."""
 CASES: Final = (
     Case("get", "get", 1),
     Case("set", "set", 1),
     Case("uncontended lock", "lock", 1),
-    CONTENDED_LOCK,
 )
 
 
@@ -117,8 +117,9 @@ def warm_up(servers: Servers, seconds: float) -> None:
                 until_s = time.perf_counter() + seconds / 2 / servers.count
                 _repeat(partial(_pipeline, client), until_s)
     share = 1 / 2 if isinstance(servers, ZooKeeper) else 1 / 10
-    for case in CASES:
-        measure(servers, case, seconds * share / len(CASES))
+    cases = (*CASES, CONTENDED_LOCK)
+    for case in cases:
+        measure(servers, case, seconds * share / len(cases))
 
 
 def _pipeline(client: Any) -> None:

@@ -9,7 +9,7 @@ Each system runs as a local three-server cluster. The systems alternate, and eve
 
 Systems: coord is the default build, coord-compiled is the output of `make compile`, and
 coord-native is the default build over the native protocol instead of ZooKeeper's.
-The method is described in bench/README.md.
+The method is described in docs/reference/benchmark.md.
 """
 
 from __future__ import annotations
