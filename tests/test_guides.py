@@ -29,7 +29,7 @@ from tests.polling import until
 
 pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guide/*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "docs/index.md", *sorted(ROOT.glob("docs/guide/*.md"))]
 # uWSGI embeds a Python of its own, which does not know the environment's packages.
 IMPORT_PATH = [str(ROOT), str(ROOT / "client"), sysconfig.get_path("purelib")]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```\n(?:\n```text\n(.*?)^```)?", re.MULTILINE | re.DOTALL)
