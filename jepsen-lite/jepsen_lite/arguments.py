@@ -261,7 +261,8 @@ def resolve_cluster(options: argparse.Namespace) -> None:
 
 
 def _resolve_login(options: argparse.Namespace) -> None:
-    """The variables hold secrets of a running cluster, so nothing that we start inherits them."""
+    """Read a remote cluster's credentials. For any other cluster, unset the variables that hold
+    them, so that the processes we start do not inherit the secrets."""
     if options.cluster != "remote":
         refuse(options, "without --hosts", "--auth-file", "--auth-user")
         for name in ("COORD_AUTH", "COORD_AUTH_FILE"):
@@ -279,7 +280,8 @@ def _resolve_login(options: argparse.Namespace) -> None:
 
 
 def _resolve_tls(options: argparse.Namespace) -> None:
-    """The variables describe a running cluster, so clusters that we start do not see them."""
+    """Read a remote cluster's TLS options from the environment. For any other cluster, unset the
+    path variables, so that the servers we start do not use them."""
     if options.cluster != "remote":
         refuse(options, "without --hosts", "--tls", *(f"--tls-{name}" for name in _TLS_PATHS))
         for name in _TLS_PATHS:

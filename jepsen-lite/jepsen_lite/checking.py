@@ -137,7 +137,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def told(verdict: Verdict, judgements: list[Judgement], explanation: Explanation | None) -> str:
-    """The judgements for people."""
+    """Format the verdict and each checker's result for a terminal."""
     lines = [verdict.value.upper()]
     if explanation:
         lines += [explanation.sentence, *explanation.timeline()]

@@ -68,7 +68,7 @@ Handler = Callable[[argparse.Namespace], int]
 
 
 def say(text: str) -> None:
-    """A line for people or scripts."""
+    """Write a line to standard output and flush it."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
@@ -77,7 +77,7 @@ def say(text: str) -> None:
 
 
 def settings_of(options: argparse.Namespace, workload: str, faults: Sequence[str]) -> Settings:
-    """What is asked for on the command line."""
+    """Build a run's settings from the command-line options."""
     names = {field.name for field in dataclasses.fields(Settings)}
     values = {name: value for name, value in vars(options).items() if name in names}
     server = dict(options.server)
@@ -139,7 +139,7 @@ def _workload_summary(result: Result) -> list[str]:
     lines += explanation.timeline() if explanation else []
     for judgement in result.judgements:
         lines.append(f"  {judgement.checker}: {judgement.summary}")
-        if judgement.checker == "run":  # A server that exited is news beside any other violation.
+        if judgement.checker == "run":  # Show a server exit even beside other violations.
             lines += [f"    {finding.sentence}" for finding in judgement.findings]
         lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
     figures = result.figures
@@ -326,7 +326,7 @@ def main(words: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     options = parser().parse_args(words)
     handler: Handler = options.handler
-    # That sessions are lost is what this is about: the history says so, not the terminal.
+    # Lost sessions are expected here and recorded in the history, so do not log them.
     logging.getLogger("coord_client").setLevel(logging.CRITICAL)
     try:
         return handler(options)

@@ -31,7 +31,8 @@ async def open_store(
 def make(
     settings: Settings, cluster: Cluster, writer: Writer, number: int, takeover_s: float = 0.0
 ) -> Store:
-    """The same, not connected yet. kazoo and aiohttp are imported only where they are used."""
+    """Create a client without connecting it. kazoo and aiohttp are imported only where they are
+    used."""
     kind = settings.client or cluster.clients[0]
     if kind == "native":
         return NativeStore(

@@ -1,4 +1,4 @@
-"""Python's cycle collector, kept still while millions of objects that form no cycles are made."""
+"""Pauses Python's garbage collector while millions of objects without cycles are allocated."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 @contextlib.contextmanager
 def paused() -> Iterator[None]:
-    """No collection inside: walking over all of a large history again and again takes a third of
-    the time, and finds nothing."""
+    """Disable garbage collection in the block. Rescanning a large history takes a third of the time
+    and frees nothing."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,4 +1,4 @@
-"""Histories: what was asked, what was answered, which faults struck, what the log says.
+"""The history of a run: its operations, requests, faults and committed log.
 
 ``Op`` is one operation as the workload sees it (``read x``, ``acquire lock``); ``Call`` is one
 request to coord's tree, which the order check compares with the committed log. ``history_file``
@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 NEVER: Final = -1
 """``complete_ns`` of an operation whose end nobody saw."""
 FOREVER: Final = 1 << 62
-"""After all times."""
+"""A time later than any in a history."""
 NS_PER_S: Final = 1_000_000_000
 UNKNOWN_REVISION: Final = -1
 FINAL_PROCESS: Final = 1_000_000
@@ -37,11 +37,11 @@ class Outcome(Enum):
 class Op:
     """One operation of the workload.
 
-    ``process`` does one thing at a time. ``f``: what it does, in the words of the workload;
-    ``key``: to what (histories fall apart by key); ``value``: with which argument. Times are
-    nanoseconds of one monotonic clock; ``complete_ns`` is NEVER only if ``outcome`` is INFO.
-    ``result`` is meaningful if ``outcome`` is OK. ``revision``: the rank in the service's order
-    that the answer named, or UNKNOWN_REVISION. ``id``: its position among the operations.
+    ``process`` does one thing at a time. ``f``: the operation's name; ``key``: the object that it
+    acts on, by which checkers split the history; ``value``: its argument. Times are nanoseconds of
+    one monotonic clock; ``complete_ns`` is NEVER only if ``outcome`` is INFO. ``result`` is
+    meaningful if ``outcome`` is OK. ``revision``: the rank in the service's order that the answer
+    named, or UNKNOWN_REVISION. ``id``: its position among the operations.
     """
 
     process: int | str
@@ -63,17 +63,17 @@ class Op:
 
     @property
     def is_ok(self) -> bool:
-        """It happened, and its result is known."""
+        """Whether the operation succeeded, so that its result is known."""
         return self.outcome is Outcome.OK
 
     @property
     def may_have_happened(self) -> bool:
-        """It was not certainly without effect."""
+        """Whether the operation succeeded or has an unknown outcome."""
         return self.outcome is not Outcome.FAIL
 
     @property
     def end_ns(self) -> int:
-        """When it was over at the latest: beyond all times if nobody knows."""
+        """The completion time of a successful operation, and FOREVER for any other."""
         return self.complete_ns if self.outcome is Outcome.OK else FOREVER
 
     def __str__(self) -> str:
@@ -105,7 +105,7 @@ class Call:
     body: list[Json] = field(default_factory=list)
     revision: int = UNKNOWN_REVISION
     level: int = 0
-    """Of a read: 0 linearizable; 1, 2 served locally."""
+    """A read's consistency level: 0 is linearizable, and 1 and 2 are served locally."""
     sent_again: bool = False
     op: int = -1
     id: int = -1
@@ -175,7 +175,7 @@ class History:
         return found
 
     def named(self, *names: str) -> list[Op]:
-        """The operations called so that may have happened."""
+        """The operations with one of these names that may have taken effect."""
         return [op for op in self.ops if op.f in names and op.may_have_happened]
 
 
@@ -190,7 +190,7 @@ def to_bytes(text: str) -> bytes:
 
 
 def entries(log: Iterable[LogBatch]) -> Iterator[tuple[int, int, int, bytes]]:
-    """(index, term, kind, payload) of each entry of some runs."""
+    """Yield (index, term, kind, payload) for each entry of these batches."""
     for batch in log:
         for at, payload in enumerate(batch.payloads):
             yield batch.first + at, batch.term, batch.kind, payload

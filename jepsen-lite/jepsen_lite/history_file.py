@@ -61,7 +61,7 @@ _DEFAULTS: Final = {"session": 0, "revision": UNKNOWN_REVISION, "error": None, "
 
 
 def op_line(op: Op) -> str:
-    """An operation; fields that say nothing are left out."""
+    """Encode an operation, omitting the fields that have their default value."""
     record: dict[str, Json] = {"process": op.process, "f": op.f}
     if op.key is not None:
         record["key"] = op.key
@@ -80,7 +80,7 @@ def op_line(op: Op) -> str:
 
 
 def call_line(call: Call) -> str:
-    """A request, as a list: there are many."""
+    """Encode a request. It is a list to save space, because a history has many."""
     return _compact(
         {
             "call": [

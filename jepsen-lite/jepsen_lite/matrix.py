@@ -24,7 +24,7 @@ NO_FAULT: Final = "none"
 
 
 class Cell(NamedTuple):
-    """One run of the matrix; what the ledger tells runs apart by."""
+    """The parameters that identify one run of the matrix in the ledger."""
 
     workload: str
     faults: str
@@ -35,7 +35,7 @@ class Cell(NamedTuple):
 
     @property
     def name(self) -> str:
-        """For people."""
+        """A description of the run for progress and result lines."""
         where = "" if self.cluster == "local" else f" ({self.cluster})"
         size = f"{self.nodes}+{self.observers}" if self.observers else self.nodes
         return f"{self.workload} × {self.faults}, {size} servers{where}, seed {self.seed}"
@@ -49,9 +49,12 @@ def cells(
     cluster: str = "local",
     observers: int = 0,
 ) -> Iterator[Cell]:
-    """All combinations, by diagonals: of a campaign that was stopped early every workload has met
-    about as many faults. Every pair is run at one size, in turn along the diagonals, before any is
-    at a second. Several faults at once are joined by "+"."""
+    """Yield every combination of workload, fault, size and seed.
+
+    The order follows the matrix's diagonals, so that an interrupted campaign has tested each
+    workload with about as many faults. Sizes alternate between diagonals, and every pair runs at
+    one size before any runs at a second. Concurrent faults are joined by "+".
+    """
     rows = list(workloads)
     for seed in seeds:
         for turn in range(len(nodes)):
@@ -63,7 +66,7 @@ def cells(
 
 
 class Ledger:
-    """What has been run. Lines that are no JSON (an interrupted write) are left out."""
+    """The file of finished runs. Invalid lines, as left by an interrupted write, are skipped."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -85,7 +88,7 @@ class Ledger:
         return set(map(cell_of, self.rows(base)))
 
     def add(self, row: dict[str, Any]) -> None:
-        """Append a run; a line that an interrupted write has left stays a line of its own."""
+        """Append a run's row, on a new line even if the previous write was interrupted."""
         self._path.parent.mkdir(parents=True, exist_ok=True)
         with self._path.open("a+b") as file:
             is_cut_short = file.tell() > 0 and _last_byte(file) != b"\n"
@@ -94,13 +97,14 @@ class Ledger:
 
 
 def cell_of(row: dict[str, Any]) -> Cell:
-    """Whose row it is. Raises KeyError."""
+    """The cell that a ledger row belongs to. Raises KeyError."""
     row = {"observers": 0, **row}  # Rows of earlier releases lack it.
     return Cell(*(row[name] for name in Cell._fields))
 
 
 def _has_options(row: dict[str, Any], base: Settings) -> bool:
-    """A longer run counts too, because ``again`` extends runs."""
+    """Whether the row's run used the options in ``base``. A longer duration also matches, because
+    ``--again`` doubles it on each retry."""
     time_s = max(base.time_s, row.get("time_s", 0))
     return row.get("command") == settings_of(cell_of(row), replace(base, time_s=time_s)).command()
 
@@ -152,12 +156,12 @@ def go(
     at_once: int = 1,
     show: Callable[[list[str]], None] = lambda _lines: None,
 ) -> None:
-    """Run what the ledger does not have. What passed leaves only its row behind.
+    """Run the cells that are not in the ledger. The directories of valid runs are deleted.
 
-    ``tell`` hears of each row, ``show`` of how far those runs are that are under way, a line each.
-    More than one ``at_once``: each in a process of its own, their rows in the order in which they
-    end. A run that ends unknown is repeated, twice as long, up to ``again`` times; its row says
-    what was not known before. Raises UnknownFaultError, KeyboardInterrupt; no server is left then.
+    ``tell`` receives each new row, and ``show`` a progress line for each active run. If ``at_once``
+    exceeds 1, each run has its own process, and rows arrive in order of completion. An unknown run
+    is retried up to ``again`` times, each twice as long, and its row keeps the earlier reasons.
+    Raises UnknownFaultError or KeyboardInterrupt, after stopping all servers.
     """
     done = ledger.done(base)
     left = (cell for cell in todo if cell not in done)
@@ -175,7 +179,7 @@ def _results(
     at_once: int,
     show: Callable[[list[str]], None],
 ) -> Generator[tuple[Cell, dict[str, Any] | str], None, None]:
-    """Rows as they come; as text, why there is none."""
+    """Yield each cell as it finishes, with its row or a message that says why it has none."""
     if at_once > 1:
         yield from parallel.each(left, work, at_once, show)
     else:
@@ -183,7 +187,7 @@ def _results(
 
 
 def _row(cell: Cell, tell: parallel.Tell, *, base: Settings, again: int) -> dict[str, Any]:
-    """Do a run, and again while it ends unknown; its row."""
+    """Run a cell, retry up to ``again`` times while the verdict is unknown, and return its row."""
     before: list[str] = []
     row = _one(cell, base, tell)
     for _ in range(again):
@@ -197,28 +201,28 @@ def _row(cell: Cell, tell: parallel.Tell, *, base: Settings, again: int) -> dict
 
 
 def _one(cell: Cell, base: Settings, tell: parallel.Tell) -> dict[str, Any]:
-    """Do one run; its row."""
+    """Run a cell once and return its row."""
     progress = Progress()
     run = Run(settings_of(cell, base), lambda run: tell(f"{cell.name}: {progress.line(run)}"))
     try:
         result = execute(run)
     except ClusterError as error:
         return row_of(cell, base, f"could not be run: {error}")
-    except ExceptionGroup as errors:  # The tool's own fault must not end a campaign of days.
+    except ExceptionGroup as errors:  # A bug in jepsen-lite must not end a campaign of days.
         return row_of(cell, base, f"internal error: {_first(errors)!r} (see {run.directory})")
     _keep(result)
     return row_of(cell, base, result)
 
 
 def _first(error: Exception) -> Exception:
-    """What lies at the bottom of groups within groups."""
+    """The first exception inside nested exception groups."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def _keep(result: Result) -> None:
-    """What passed leaves only its row behind; the rest gets a report."""
+    """Delete the directory of a valid run, or write the report of any other."""
     if result.verdict is Verdict.VALID:
         shutil.rmtree(result.directory, ignore_errors=True)
     else:
@@ -227,7 +231,7 @@ def _keep(result: Result) -> None:
 
 def summary(rows: Sequence[dict[str, Any]]) -> str:
     """A Markdown table of faults: runs, verdicts, operations that succeeded, and the longest time
-    without one (median and worst of the runs that were judged); last, all together."""
+    without one (median and worst of the runs that were checked). The last row has the totals."""
     lines = [
         "| fault | runs | valid | unknown | invalid | operations | longest gap: median | worst |",
         "|---|---|---|---|---|---|---|---|",

@@ -1,4 +1,4 @@
-"""Sequential specifications: what a thing may answer when it is asked one question at a time.
+"""Sequential specifications: the results that an object may give to one operation at a time.
 
 The search for a legal order (``checkers/linearizability.py``) walks through their states. States
 and steps are plain hashable values; nothing is changed in place.
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_lite.history import Json, Op
 
 IMPOSSIBLE: Final = object()
-"""In place of a state: the answer cannot be given here."""
+"""Returned instead of a state if the step's result is not possible in the current one."""
 
 
 class Step(NamedTuple):
@@ -64,7 +64,7 @@ class Model(NamedTuple):
     reads: frozenset[str] = frozenset({"read"})
 
     def steps(self, ops: list[Op]) -> list[tuple[Op, Step]]:
-        """The operations that this model has something to say about."""
+        """Convert the operations to steps, omitting failed or foreign ones and unanswered reads."""
         return [
             (op, Step(op.f, frozen(op.value), frozen(op.result), op.is_ok))
             for op in ops

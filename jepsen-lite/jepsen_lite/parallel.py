@@ -1,7 +1,7 @@
-"""Several pieces of work at once, each in a process of its own.
+"""Runs jobs concurrently, each in its own process.
 
-A run keeps a core busy by itself: clients, proxies and judges share one loop. Runs side by side
-share nothing but the machine. The children are forked: they know what their parent knew.
+One run keeps a core busy, because its clients, proxies and checkers share a process. The children
+are forked, so they inherit the parent's state.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ Tell = Callable[[str], None]
 Work = Callable[[T, Tell], Row]
 
 STOP_WITHIN_S: Final = 30.0
-"""A child that is told to end ends its servers first."""
+"""How long a child has to stop its servers and exit before it is killed."""
 _FORK: Final = multiprocessing.get_context("fork")
 
 
 class _Job(Generic[T]):
-    """One item in a child, and the last line it told."""
+    """A child process that works on one item, and its latest progress line."""
 
     def __init__(self, item: T, work: Work[T]) -> None:
         self.item = item
@@ -42,8 +42,8 @@ class _Job(Generic[T]):
         theirs.close()
 
     def news(self) -> Row | str | None:
-        """Its row, or why there is none; None if it has only told a line. Raises what the work
-        raised."""
+        """Receive one message. Returns the row, an error text if the child died, or None for a
+        progress line. Raises the exception that the work raised."""
         try:
             said = self.connection.recv()
         except EOFError:
@@ -62,7 +62,7 @@ class _Job(Generic[T]):
         self._process.terminate()
 
     def end(self) -> None:
-        """Wait until it has ended."""
+        """Wait for the child to exit, and kill it if that takes too long."""
         self._process.join(STOP_WITHIN_S)
         if self._process.is_alive():
             self._process.kill()
@@ -71,13 +71,13 @@ class _Job(Generic[T]):
 
 
 def _live(work: Work[T], item: T, parent: Connection, parent_id: int) -> None:
-    """The life of a child."""
+    """In the child, do the work and send its progress and result to the parent."""
     # A terminal sends Ctrl-C to every process: here the parent decides, by SIGTERM.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     def tell(line: str) -> None:
-        if os.getppid() != parent_id:  # It was killed: nobody is left to hear of it.
+        if os.getppid() != parent_id:  # The parent has died, so stop this run.
             signal.raise_signal(signal.SIGTERM)
         else:
             parent.send(line)
@@ -131,7 +131,7 @@ def each(
 
 
 def _heard(jobs: dict[Connection, _Job[T]]) -> Iterator[tuple[T, Row | str]]:
-    """Wait until a job says something; those that are over leave ``jobs``."""
+    """Wait for messages, yield the results of finished jobs and remove those from ``jobs``."""
     for connection in wait(list(jobs)):
         assert isinstance(connection, Connection)
         job = jobs[connection]

@@ -24,7 +24,7 @@ class Progress:
         self._last: tuple[float, int] = (0.0, 0)
 
     def show(self, run: Run) -> None:
-        """The state of a run."""
+        """Redraw the run's progress line."""
         if self._is_shown:
             self._stream.write(f"\r\033[K{self.line(run)}")
             self._stream.flush()
@@ -47,15 +47,14 @@ class Progress:
         )
 
     def end(self) -> None:
-        """Leave an empty line behind."""
+        """Erase the progress line."""
         if self._is_shown:
             self._stream.write("\r\033[K")
             self._stream.flush()
 
 
 class Board:
-    """What goes on at once, a line each, rewritten in place on a terminal; silent on anything
-    else."""
+    """Shows a line for each concurrent run, redrawn in place. Writes only to a terminal."""
 
     def __init__(self, stream: TextIO = sys.stderr) -> None:
         self._stream = stream
@@ -63,7 +62,7 @@ class Board:
         self._height = 0
 
     def show(self, lines: Sequence[str]) -> None:
-        """These lines instead of those before. What does not fit in one is cut off."""
+        """Replace the displayed lines, truncating each to the terminal's width."""
         if not self._is_shown:
             return
         self.clear()
@@ -73,7 +72,7 @@ class Board:
         self._height = len(lines)
 
     def clear(self) -> None:
-        """Leave nothing behind."""
+        """Erase the displayed lines."""
         if self._height:
             self._stream.write(f"\033[{self._height}F\033[J")
             self._stream.flush()

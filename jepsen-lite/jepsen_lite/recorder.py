@@ -44,7 +44,7 @@ class Counts:
         return self.ok - sum(self.ok_by_name[name] for name in names)
 
     def add(self, op: Op) -> None:
-        """Count one."""
+        """Count a finished operation."""
         if op.outcome is Outcome.OK:
             self.ok += 1
             self.ok_by_name[op.f] += 1
@@ -76,8 +76,8 @@ class Recorder:
         value: Json,
         action: Callable[[], Awaitable[Answer]],
     ) -> Op:
-        """Run ``action`` as one operation. A refusal is a fail, doubt is an info; any other
-        exception is a fault of the harness and is not caught."""
+        """Run ``action`` and record it as one operation. RefusedError is recorded as FAIL and
+        InDoubtError as INFO. Any other exception is a bug in the harness and propagates."""
         op, session = Op(process, f, key, value, now_ns()), store.session_id
         try:
             answer = await action()
@@ -88,7 +88,7 @@ class Recorder:
         else:
             op.outcome, op.result, op.revision = Outcome.OK, answer.result, answer.revision
         op.complete_ns = now_ns()
-        # A session that ended meanwhile (by this very operation, perhaps) is the one that did it.
+        # If the client has no session now, as after a close, use the one that it started with.
         op.session = store.session_id or session
         # An operation such as a read from a cache asks no server.
         if op.is_ok and (reply := store.last_reply) and reply.at_ns > op.invoke_ns:

@@ -1,7 +1,7 @@
-"""One run: a healthy cluster, traffic, faults, healing, convergence, final reads, the log, judges.
+"""One test run: start a cluster, run a workload under faults, heal, and check the history.
 
-``Run.run`` reads as the test itself. What the run sees by itself (a node that ended, data that
-differ, a fault without effect) becomes a judgement of its own, beside those of the checkers.
+Problems that the run observes directly, such as a server that exits, replicas that differ or a
+fault without effect, are reported beside the checkers' results under the name ``run``.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ QUIET_S: Final = 1.0
 """Traffic before the first fault and after the last."""
 HEALED_WITHIN_S: Final = 60.0
 STRETCH_MAX: Final = 6
-"""A run that is to do a number of operations lasts at most so many times as long as asked."""
+"""``--ok`` extends a run to at most this multiple of ``--time``."""
 RESTS_OK: Final = 30
-"""Operations between two strikes of a fault in such a run, however long they take."""
+"""With ``--ok``, the number of successful operations to wait for between injections of a fault."""
 HISTORY: Final = "history.jsonl"
 RESULT: Final = "result.json"
 
 
 @dataclass(slots=True)
 class Result:
-    """What came of a run, and where it lies."""
+    """The outcome of a run, and the directory that holds its files."""
 
     settings: Settings
     verdict: Verdict
@@ -61,7 +61,7 @@ class Result:
     explanation: Explanation | None = None
 
     def to_json(self) -> dict[str, Any]:
-        """Plain data."""
+        """The contents of ``result.json``."""
         return {
             "settings": self.settings.to_json(),
             "command": self.settings.command(),
@@ -96,7 +96,7 @@ class Run:
         self.directory = _unused(settings.out / base)
 
     async def run(self) -> Result:
-        """Do it. Raises ClusterError if the cluster does not start, UnknownFaultError."""
+        """Run the test. Raises ClusterError if the cluster does not start, UnknownFaultError."""
         kind = WORKLOADS[self.settings.workload]
         self.directory.mkdir(parents=True)
         workload = kind(
@@ -244,7 +244,8 @@ class Run:
         await asyncio.sleep(max(QUIET_S, until_s - loop.time()))
 
     async def _until_enough(self, latest_s: float) -> None:
-        """Go on with faults and rests while too little has been done."""
+        """With ``--ok``, keep injecting faults until enough operations have succeeded and every
+        fault is verified, or until ``latest_s``."""
         assert self.recorder is not None
         assert self.schedule is not None
         rhythm = self.settings.lasts_s + self.settings.rests_s
@@ -256,7 +257,8 @@ class Run:
             await asyncio.sleep(QUIET_S)
 
     async def _heal(self, cluster: Cluster) -> None:
-        """Whatever runs must run, and the cluster must recover by itself."""
+        """Report and restart servers that exited unexpectedly, and wait for the cluster to
+        recover."""
         for node in cluster.nodes:
             if node.process.died_by_itself:
                 code = node.process.exit_code
@@ -298,7 +300,7 @@ class Run:
     # --- what came of it ------------------------------------------------------------------------
 
     def _own(self, ok_min: int) -> Judgement:
-        """What the run itself has seen."""
+        """Complete the run's own result with its figures and any reasons why it is inconclusive."""
         assert self.recorder is not None
         assert self.schedule is not None
         counts, seen = self.recorder.counts, self.seen

@@ -64,7 +64,7 @@ MATRIX_FAULTS: Final[tuple[str, ...]] = (
     "snapshot",
     "wipe:one",
 )
-"""What ``jepsen-lite matrix`` gives every workload, if it is not told."""
+"""The default faults of ``jepsen-lite matrix``."""
 
 CAMPAIGN_WORKLOADS: Final[tuple[str, ...]] = (
     "register",

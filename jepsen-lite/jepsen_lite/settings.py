@@ -1,4 +1,4 @@
-"""What a run is asked to do: the identity of a run, as plain data."""
+"""The settings of a run, as plain data."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ class Settings:
     faults: tuple[str, ...] = ()
     cluster: str = "local"
     client: str = ""
-    """Empty: the cluster's own."""
+    """The client library; empty for the cluster's default."""
     nodes: int = 3
     time_s: float = 60.0
     ok: int = 0
-    """Go on until so many operations have succeeded and every fault has struck, STRETCH_MAX times
-    as long at most: what a slow machine needs to prove as much as a fast one."""
+    """If not 0, extend the run until this many operations have succeeded and every fault is
+    verified, up to STRETCH_MAX times ``time_s``. A slow machine then tests as much as a fast
+    one."""
     rate: float = 500.0
     workers: int = 0
     """0: as many as the workload wants."""
@@ -64,12 +65,12 @@ class Settings:
         return paths if self.tls or any(paths) else None
 
     def to_json(self) -> dict[str, Any]:
-        """For the history and the report."""
+        """The settings without the credentials, for the history and the report."""
         public = {name: value for name, value in asdict(self).items() if name != "credentials"}
         return {**public, "faults": list(self.faults), "out": str(self.out)}
 
     def command(self) -> str:
-        """How to run this again."""
+        """The command line that repeats this run."""
         subject = ["--app", self.app] if self.app else ["--workload", self.workload]
         words = ["jepsen-lite", "run", *subject]
         defaults = Settings(self.workload)

@@ -15,7 +15,7 @@ from jepsen_lite.workloads import Worker, Workload
 
 OPEN_WITHIN_S: Final = 20.0
 PAUSE_S: Final = 0.1
-"""After an error outside an operation."""
+"""How long a worker waits after an error outside a recorded operation."""
 LEAVE_WITHIN_S: Final = 30.0
 
 
@@ -81,7 +81,7 @@ class Traffic:
         due = loop.time() + worker.dice.random() * self._interval_s
         while not self._stopping.is_set():
             pause_s = due - loop.time()
-            # Behind by more than a second: what was missed is not made up for.
+            # A worker that falls behind catches up on at most one second of missed steps.
             due = max(due, loop.time() - 1.0) + self._interval_s
             if pause_s > 0 and await self._stopped_within(pause_s):
                 return

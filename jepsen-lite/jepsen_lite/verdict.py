@@ -13,11 +13,11 @@ from typing import Any, Final
 from jepsen_lite.wording import counted
 
 FINDINGS_MAX: Final = 100
-"""Findings kept of one checker: the first ones explain, the rest is counted."""
+"""The number of findings kept for each checker. Further ones are only counted."""
 
 
 class Verdict(Enum):
-    """Of a checker, or of a whole run."""
+    """The conclusion of a checker, or of a whole run."""
 
     VALID = "valid"
     UNKNOWN = "unknown"
@@ -63,9 +63,9 @@ class Finding:
 
 @dataclass(slots=True)
 class Judgement:
-    """What one checker has to say about a history.
+    """The result of one checker for one history.
 
-    ``reasons``: why it cannot say, if it cannot. ``figures``: what was counted on the way.
+    ``reasons`` says why the check was inconclusive, if it was. ``figures`` holds its statistics.
     """
 
     checker: str
@@ -76,13 +76,13 @@ class Judgement:
     figures: dict[str, int | float] = field(default_factory=dict)
 
     def add(self, rule: str, sentence: str, *ops: int, calls: tuple[int, ...] = ()) -> None:
-        """Something is wrong."""
+        """Record a violation of ``rule``, with the ids of the operations that show it."""
         self.found += 1
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(Finding(rule, sentence, tuple(dict.fromkeys(ops)), calls))
 
     def cannot_say(self, reason: str) -> None:
-        """Something could not be decided."""
+        """Record a reason why the check is inconclusive."""
         if reason not in self.reasons:
             self.reasons.append(reason)
 

@@ -1,8 +1,7 @@
-"""Judges of histories, by name, and which of them judge which model.
+"""The checkers by name, and the default checkers of each model.
 
-Each takes a history and returns a ``Judgement``. None of them believes more than it must: all but
-``order`` look only at what clients saw. Their words for operations are in
-``docs/reference/jepsen-lite.md``.
+Each takes a history and returns a ``Judgement``. All but ``order`` rely only on what clients saw.
+The operations that they accept are listed in ``docs/reference/jepsen-lite.md``.
 """
 
 from __future__ import annotations
@@ -113,7 +112,7 @@ MODELS: Final[dict[str, tuple[str, ...]]] = {
     "watch": ("watches",),
     "work-queue": ("jobs",),
 }
-"""Model of a history → who judges it; ``order`` joins them where the history holds a log."""
+"""The checkers of each model. ``order`` is added if the history contains a log."""
 
 MALFORMED: Final = (AttributeError, LookupError, RecursionError, TypeError, ValueError)
 """Errors that a checker raises on a malformed history."""

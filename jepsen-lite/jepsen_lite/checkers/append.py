@@ -1,4 +1,4 @@
-"""Transactions that read lists and append to them, judged as Elle does. O(n + edges).
+"""Checks transactions that read and append to lists, as Elle does. O(n + edges).
 
 A list that was read tells the order of all appends before it, so that who came before whom can be
 drawn as a graph: *ww* (appended earlier), *wr* (read what was appended), *rw* (read before it was
@@ -35,10 +35,10 @@ class _List:
     longest: list[Hashable] = field(default_factory=list)
     longest_by: Op | None = None
     readers: dict[int, list[Op]] = field(default_factory=dict)
-    """Length read → by whom."""
+    """The transactions that read this list, by the length that they saw."""
     writers: dict[Hashable, Op] = field(default_factory=dict)
     appended: dict[int, list[Hashable]] = field(default_factory=dict)
-    """By each transaction, in its order."""
+    """The elements that each transaction appended, in order, by transaction id."""
     positions: dict[Hashable, int] = field(default_factory=dict)
     """Element → its index in ``longest``, once all reads are taken."""
 
@@ -68,7 +68,7 @@ def check(history: History) -> Judgement:
 
 
 def _parts(op: Op) -> Iterator[tuple[str, Hashable, Any]]:
-    """(r or append, key, value) of each part; as answered, if it was."""
+    """Yield (function, key, value) for each step, from the result if the transaction succeeded."""
     for f, key, value in op.result if op.is_ok else op.value:
         yield f, frozen(key), value
 
@@ -92,7 +92,8 @@ def _take_appends(judgement: Judgement, lists: dict[Hashable, _List], op: Op) ->
 
 
 def _take_reads(judgement: Judgement, lists: dict[Hashable, _List], op: Op) -> None:
-    """External reads go to the lists; those after an own part must agree with it."""
+    """Record a transaction's first read of each key, and check that all its reads agree with its
+    own earlier steps."""
     known: dict[Hashable, list[Hashable]] = {}
     own: dict[Hashable, list[Hashable]] = {}
     for f, key, value in _parts(op):
@@ -148,7 +149,7 @@ def _take_read(
 def _check_elements(
     judgement: Judgement, key: Hashable, key_list: _List, read: list[Hashable], op: Op
 ) -> None:
-    """The longest list so far: nothing twice, nothing that nobody appended or that failed."""
+    """Check a new longest list for duplicates, and for elements that no append explains."""
     if len(set(read)) < len(read):
         twice = shown(Counter(read).most_common(1)[0][0])
         sentence = f"{_read(op, key, read)}, but {twice} should appear only once"
@@ -168,7 +169,8 @@ def _check_elements(
 
 
 def _check_whole(judgement: Judgement, key: Hashable, key_list: _List) -> None:
-    """Of each transaction that the longest list shows: all it appended, in its order."""
+    """Check that the longest list shows each transaction's appends in full and in order, or not at
+    all."""
     visible: dict[int, list[Hashable]] = {}
     for element in key_list.longest:
         if element in key_list.writers:
@@ -186,7 +188,7 @@ def _check_whole(judgement: Judgement, key: Hashable, key_list: _List) -> None:
 
 
 def _happened(lists: dict[Hashable, _List], txns: list[Op]) -> list[Op]:
-    """Answered transactions, and those of which something was seen."""
+    """The transactions that succeeded, and the unanswered ones whose appends were read."""
     seen = {
         key_list.writers[element].id
         for key_list in lists.values()
@@ -219,7 +221,7 @@ def _draw(graph: Graph, key_list: _List) -> None:
 
 
 def _draw_unseen(graph: Graph, key_list: _List, order: list[int], unseen: list[int]) -> None:
-    """They come after the last append that was read, and after everyone who read it."""
+    """Order the appends that were never read after the last one that was, and after its readers."""
     writers = dict.fromkeys(unseen)
     readers = [reader.id for reader in key_list.readers.get(len(order), ())]
     for sources, kind in ((readers, RW), (order[-1:], WW)):
@@ -230,13 +232,16 @@ def _draw_unseen(graph: Graph, key_list: _List, order: list[int], unseen: list[i
             if source not in writers:
                 graph.add(source, knot, kind)
                 continue
-            for writer in writers:  # past the knot, which would lead back to itself
+            for writer in writers:  # Bypass the knot, which would make a false cycle.
                 graph.add(source, writer, kind)
 
 
 def _draw_time(graph: Graph, happened: list[Op]) -> None:
-    """A line of knots, one for each end: an operation leads to its own, and the newest one before
-    its begin leads to it."""
+    """Add the real-time order with O(n) edges.
+
+    Completions form a chain of knots. Each operation has an edge to the knot of its own completion,
+    and one from the last knot before its invocation.
+    """
     ends = sorted((op for op in happened if op.end_ns < FOREVER), key=lambda op: op.end_ns)
     newest: int | None = None
     at = 0

@@ -46,11 +46,11 @@ class _Sum:
         self._sums = [0, *accumulate(delta for _, delta in some)]
 
     def before(self, time: int) -> int:
-        """Of those strictly before."""
+        """The sum of the deltas strictly before ``time``."""
         return self._sums[bisect_left(self._times, time)]
 
     def until(self, time: int) -> int:
-        """Of those at or before."""
+        """The sum of the deltas at or before ``time``."""
         return self._sums[bisect_right(self._times, time)]
 
 
@@ -83,8 +83,12 @@ def _read(op: Op) -> str:
 
 
 def _check_fit(judgement: Judgement, adds: list[Op], reads: list[Op]) -> None:
-    """Gap ``rank`` lies behind the reads of that rank (0: before all). Each increment may go into
-    a range of gaps; they are filled in order, the most urgent increments first."""
+    """Check that the increments, all of 1, can be placed between the reads.
+
+    Reads are ranked by value, and gap ``rank`` follows the reads of that rank. Real time limits
+    each increment to a range of gaps. The gaps are filled in order, each with the increments whose
+    range ends first.
+    """
     values = sorted({0, *(op.result for op in reads)})
     ranks = {value: rank for rank, value in enumerate(values)}
     ranked = [Ranked(ranks[op.result], op) for op in reads]

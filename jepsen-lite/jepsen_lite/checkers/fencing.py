@@ -1,11 +1,12 @@
-"""Locks and leaderships: tokens grow with each grant, and writes guarded by them never go back.
+"""Checks locks and elections: tokens increase, and stale tokens are refused. O(n log n).
 
-That two do not *believe* to hold at the same time is not promised under pauses and wrong clocks,
-so ``alone`` is checked only if the history says ``"exclusive": true``. If it says ``"guard":
-"current"``, the resource must refuse a token as soon as a greater one was granted or its holder
-has released it; otherwise only as soon as it has seen a greater one. Where the resource says its
-``total`` at the end, each accepted write was an increment. ``claim``: what a holder believes, which
-must be true unless clocks were wrong. O(n log n).
+Under pauses and clock faults, two clients may both believe that they hold a lock. So the rule
+``alone`` applies only if the history sets ``"exclusive": true``, and a ``claim`` (a client's belief
+that it is the holder) is checked only if there were no clock faults.
+
+The resource must refuse a token once it has seen a greater one. With ``"guard": "current"``, it
+must do so as soon as a greater one is granted or the token is released. If the resource reports a
+``total``, that must equal the number of accepted writes.
 """
 
 from __future__ import annotations
@@ -79,7 +80,7 @@ def check_tokens(judgement: Judgement, grants: list[Op]) -> None:
 def _check_accepted(
     judgement: Judgement, ops: list[Op], grants: list[Op], accepted: list[Op]
 ) -> None:
-    """Accepted writes: by tokens that were granted, and never going back."""
+    """Check that accepted writes used granted tokens, and that those tokens never decreased."""
     granted = {op.result: op for op in grants}
     is_open = any(op.f == "acquire" and op.may_have_happened and not op.is_ok for op in ops)
     for op in accepted:
@@ -101,7 +102,7 @@ def _check_accepted(
 
 
 def _check_claims(judgement: Judgement, ops: list[Op], grants: list[Op]) -> None:
-    """Whoever believes to hold does: nobody else has been told of a grant since."""
+    """Check that no client claimed the lock after a greater token had been granted."""
     claims = [op for op in ops if op.f == "claim" and op.is_ok and op.result is True]
     for op, grant in newest_before([Ranked(op.result, op) for op in grants], claims):
         if grant is not None and op.value < grant.rank:
@@ -109,7 +110,7 @@ def _check_claims(judgement: Judgement, ops: list[Op], grants: list[Op]) -> None
 
 
 def _check_totals(judgement: Judgement, ops: list[Op], accepted: int) -> None:
-    """Each accepted write was an increment: none is lost if nobody wrote beside the holder."""
+    """Check that the total equals the number of accepted writes, each of which added 1."""
     for op in ops:
         if op.f == "total" and op.is_ok and op.result != accepted:
             sentence = (
@@ -138,7 +139,7 @@ def _check_current(
 
 
 def _check_alone(judgement: Judgement, ops: list[Op], grants: list[Op]) -> None:
-    """Nobody is told of a grant between another's grant and the begin of its release."""
+    """Check that no grant completed between another holder's grant and the start of its release."""
     released = {op.value: op.invoke_ns for op in ops if op.f == "release"}
     holds = sorted(
         ((op.end_ns, released.get(op.result, op.end_ns), op) for op in grants),

@@ -7,13 +7,15 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 EFFORT: Final = 20_000
-"""Nodes looked at in a search for cycles, times the tangle's size."""
+"""Limits a cycle search: it tries this many start nodes, divided by the component's size."""
 
 
 class Graph:
-    """Members are numbers ≥ 0. Knots stand between many members and many others, so that a
-    product of edges becomes a sum; the edge that leaves a knot has kind None and continues the
-    one that entered it."""
+    """A graph of members, numbered from 0, and auxiliary nodes called knots, numbered below 0.
+
+    A knot connects m members to n others with m + n edges instead of m × n. An edge that leaves a
+    knot has kind None, and counts as the kind of the edge that entered it.
+    """
 
     def __init__(self, members: Iterable[int]) -> None:
         self.members = set(members)
@@ -27,7 +29,7 @@ class Graph:
         return self._knots
 
     def add(self, source: int, target: int, kind: int | None) -> None:
-        """An edge; none from a member to itself."""
+        """Add an edge, unless it leads from a node to itself."""
         if source != target:
             self.edges += 1
             self._next.setdefault(source, {}).setdefault(target, set()).add(kind)

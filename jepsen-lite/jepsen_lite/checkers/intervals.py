@@ -29,8 +29,8 @@ class Backwards(NamedTuple):
 
 
 def newest_before(ended: Iterable[Ranked], asked: Iterable[Op]) -> list[tuple[Op, Ranked | None]]:
-    """For each of ``asked``, by begin: of those over before it began, one with the greatest
-    rank. O(n log n)."""
+    """Pair each of ``asked``, in order of invocation, with the highest-ranked operation that
+    completed before it began. O(n log n)."""
     done = sorted(ended, key=lambda ranked: ranked.op.end_ns)
     ends = [ranked.op.end_ns for ranked in done]
     found: list[tuple[Op, Ranked | None]] = []
@@ -46,8 +46,8 @@ def newest_before(ended: Iterable[Ranked], asked: Iterable[Op]) -> list[tuple[Op
 
 
 def oldest_after(begun: Iterable[Ranked], asked: Iterable[Op]) -> dict[int, Ranked | None]:
-    """For each of ``asked``, by id: of those that began after it was over, one with the smallest
-    rank."""
+    """Map the id of each of ``asked`` to the lowest-ranked operation that began after it
+    completed."""
     rest = sorted(begun, key=lambda ranked: ranked.op.invoke_ns)
     found: dict[int, Ranked | None] = {}
     oldest: Ranked | None = None

@@ -1,4 +1,4 @@
-"""Is there *any* legal order? Wing and Gong's search with Lowe's memory, key by key.
+"""Searches for a legal order of each key: Wing and Gong's algorithm with Lowe's memoization.
 
 The history of a key is a linked list of calls and returns. The search lifts out a call that can
 come first, and returns to an earlier choice when it meets the return of an operation that it has
@@ -21,7 +21,7 @@ from jepsen_lite.verdict import Judgement, under
 from jepsen_lite.wording import client, contrasted, did, listed, shown
 
 STEPS_MAX: Final = 500_000
-"""For each key: a few seconds."""
+"""The search limit for each key. Reaching it takes a few seconds."""
 STATES_SHOWN: Final = 5
 """Enough for Jepsen's register tests, which write five different values."""
 WRITES_SHOWN: Final = 4
@@ -58,9 +58,12 @@ class Search:
         return self._calls[self.stuck.at][0]
 
     def _number(self) -> None:
-        """Answered and unanswered operations are numbered apart: one that never happened must
-        not keep the mask of the others from moving on. Of unanswered operations that are alike,
-        each knows the mask of the one before it."""
+        """Assign each operation its bit in the masks.
+
+        Answered and unanswered operations have separate masks, so that one that never happened does
+        not stop the window of the others from advancing. ``_alike`` maps an unanswered operation to
+        the bit of the previous identical one.
+        """
         counts = [0, 0]
         alike: dict[Step, int] = {}
         self._numbers: list[int] = []
@@ -74,8 +77,8 @@ class Search:
                 alike[step] = 1 << number
 
     def _is_worth_guessing(self, at: int, guesses: int, has_effect: bool) -> bool:
-        """An unanswered operation without effect need not have happened; of those that are
-        alike, the one that began first can stand for any other."""
+        """Whether to try an unanswered operation next. It is skipped if it would change nothing, or
+        if an identical one that began earlier is still unused and can take its place."""
         before = self._alike[at]
         return has_effect and guesses & before == before
 
@@ -217,7 +220,7 @@ def _failed_write(read: Op, ops: list[Op]) -> Op | None:
 
 
 def _action(op: Op, value: str, new: str = "") -> str:
-    """Only an operation with a result can be impossible."""
+    """Describe the operation at which the search failed. Only one with a result can fail it."""
     if op.f == "cas":
         verb = "was refused" if op.result is False else "completed"
         return f"{verb} a compare-and-set from {value} to {new}"
@@ -231,7 +234,7 @@ def _plain(model: Model, state: Any) -> Any:
 
 
 def check(history: History) -> Judgement:
-    """Judge by the model that the history names."""
+    """Check the history against the model that it names."""
     model, initial = MODELS[history.model], history.meta.get("initial")
     if model.name in REGISTERS and initial is not None:
         model = model._replace(initial=frozen(initial))

@@ -90,7 +90,7 @@ def _check_steps(judgement: Judgement, lists: dict[int, Op]) -> None:
 
 
 def _check_kept(judgement: Judgement, change: Op, told: list[Op], changes: list[Op]) -> None:
-    """Reads after ``change`` show it, until somebody may have asked for the contrary."""
+    """Check that reads after ``change`` show it, until a request to undo it may have begun."""
     contrary = [
         op
         for op in changes

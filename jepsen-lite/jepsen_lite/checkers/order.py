@@ -25,7 +25,7 @@ from jepsen_lite.wording import contrasted, request, session_names, shown
 
 LINEARIZABLE: Final = 0
 MEMBERS: Final = "/zookeeper/config"
-"""Written by entries that are no requests: the checker ``members`` judges what it says."""
+"""Membership entries write this znode, not requests, so ``members`` checks its contents."""
 WRITES: Final = {"create": 1, "delete": 2, "set": 5, "set_acl": 7, "multi": 14, "close": 302}
 READS: Final = ("get", "exists", "children", "sync")
 PARTS: Final = {
@@ -37,7 +37,7 @@ PARTS: Final = {
     200: "compare",
     201: "guard",
 }
-"""Of a transaction."""
+"""The names of a transaction's operations, by opcode."""
 _PART_CODES: Final = {name: code for code, name in PARTS.items()}
 NOT_MODELLED: Final = {-102: "ACLs", -125: "quotas", -203: "sizes", -204: "limits"}
 """Refusals that depend on what the model does not know."""
@@ -142,7 +142,8 @@ def _is_uncheckable(call: Call) -> bool:
 
 
 def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None:
-    """The one log that all nodes tell, from index 1; None if there is none."""
+    """Merge the servers' logs from index 1. Returns None if they conflict or entries are
+    missing."""
     held: dict[int, Entry] = {}
     teller: dict[int, str] = {}
     for batch in batches:
@@ -189,7 +190,8 @@ class _Replay:
         self._model = Model(check_acls=False)  # Calls do not record their credentials.
         self._sessions = {call.session for call in calls}
         self._asked: dict[tuple[int, int], list[Call]] = {}
-        """A number is used again if its write was abandoned and turned out to have no effect."""
+        """Writes by (session, sequence number). The number of an abandoned write is reused if that
+        write had no effect."""
         self._reads: dict[int, list[Call]] = {}
         for call in calls:
             if call.kind not in WRITES:
@@ -205,7 +207,7 @@ class _Replay:
         }
 
     def run(self, log: list[Entry]) -> None:
-        """Compare everything."""
+        """Replay the log, and compare each recorded reply with the model's."""
         model = self._model
         self._compare_reads(0)
         for index, (_, kind, payload) in enumerate(log, 1):
@@ -265,7 +267,8 @@ class _Replay:
             self._differs("answer", call, answer.index, *_difference(call.body, meant))
 
     def _unasked(self, answer: Answer, failed: Call | None) -> None:
-        """The service itself may close a session whose client left."""
+        """Report a logged write that a recorded session never sent, or saw fail. A close that was
+        never sent is allowed, because the service may close the session of a client that left."""
         if failed is not None and _is_request(failed, answer):
             self._findings.add(
                 "phantom", failed, f"was reported as failed, but is log entry {answer.index}"
@@ -321,7 +324,7 @@ def _is_same_operation(sent: list[Any], logged: list[Any]) -> bool:
 
 
 def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
-    """What was over before an operation began comes before it in the claimed order."""
+    """Check that revisions respect real time, for writes and linearizable reads."""
     ranked = [
         call for call in calls if call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
     ]
@@ -346,8 +349,8 @@ def _check_real_time(findings: _Findings, calls: list[Call]) -> None:
 
 
 def _check_session_order(findings: _Findings, calls: list[Call]) -> None:
-    """In a session, revisions never fall, local reads included. What was sent again has its rank
-    where it was sent last, which nobody recorded."""
+    """Check that revisions never decrease within a session, local reads included. Resent requests
+    are skipped, because the time of their last transmission is not recorded."""
     last: dict[int, Call] = {}
     for call in sorted(calls, key=lambda call: call.invoke_ns):
         ranked = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION

@@ -21,14 +21,14 @@ from jepsen_lite.wording import client, did, shown
 
 @dataclass(slots=True)
 class _Item:
-    """One value's way through the queue. ``out``: None if nobody is known to have taken it."""
+    """The enqueue and dequeue of one value. ``out`` is None if no dequeue returned it."""
 
     into: Op
     out: Op | None = None
 
     @property
     def out_ns(self) -> int:
-        """When its taker began; beyond all times if there is none."""
+        """When the value's dequeue began, or FOREVER if there is none."""
         return FOREVER if self.out is None else self.out.invoke_ns
 
 
@@ -85,7 +85,7 @@ def _take_out(judgement: Judgement, op: Op, item: _Item | None) -> None:
 
 
 def _check_order(judgement: Judgement, items: list[_Item], doubts: int) -> None:
-    """What went in before another, and was still inside when that other had come out."""
+    """Report values that were dequeued while an earlier value was still in the queue."""
     entered = sorted(items, key=lambda item: item.into.end_ns)
     last_out: _Item | None = None
     at = 0
@@ -110,7 +110,7 @@ def _check_order(judgement: Judgement, items: list[_Item], doubts: int) -> None:
 
 
 def _check_empty(judgement: Judgement, items: list[_Item], ops: list[Op], doubts: int) -> None:
-    """A queue that seemed empty though something was inside all the time."""
+    """Report dequeues that returned nothing although the queue was never empty while they ran."""
     certain = [item for item in items if not (item.out is None and doubts)]
     stays = sorted(
         (item.into.end_ns, item.out_ns) for item in certain if item.into.end_ns < item.out_ns

@@ -43,7 +43,7 @@ def check(history: History) -> Judgement:
 
 
 def check_unique(history: History) -> Judgement:
-    """Ids: no two generated alike."""
+    """Check that no id was generated twice."""
     judgement = Judgement("unique-ids")
     made = [op for op in history.ops if op.f == "generate" and op.is_ok]
     _check_unique(judgement, made)

@@ -1,10 +1,17 @@
-"""Sessions: they end neither early nor late, and take their ephemeral nodes along. O(n log n).
+"""Checks that sessions and their ephemeral znodes end neither early nor late. O(n log n).
 
-All times are the recorder's; where a fault moved the clocks of nodes, nothing is said about early
-and late. Rules, by name: ``E1`` (an ephemeral is there while its session lives and not after),
-``E2`` (nothing of a session succeeds after its end), ``E3`` (no session ends before a whole timeout
-has passed since its last confirmed contact), ``E4`` (one whose client is gone ends within its
-timeout and ``meta["late_ms"]`` of a whole cluster), ``E5`` (who was told *expired* is).
+All times come from the recorder's clock. E3 and E4 are skipped if there were clock faults.
+
+``E1``: an ephemeral znode exists only between its creation and the end of its session.
+
+``E2``: no request succeeds after its session was closed.
+
+``E3``: a session does not expire within one timeout of its last confirmed contact.
+
+``E4``: once its client is gone and the cluster is healthy, a session ends within its timeout plus
+``meta["late_ms"]``.
+
+``E5``: a session that was reported as expired has really ended.
 """
 
 from __future__ import annotations
@@ -22,7 +29,7 @@ NS_PER_MS: Final = 1_000_000
 DRIFT_PPM: Final = 2_000
 """Clocks that differ by up to this much are within the contract."""
 SILENCE_NS: Final = 300_000_000
-"""Nobody was answered for longer than this: perhaps nobody led. Less than any election takes."""
+"""A longer time without a successful operation may hide an election."""
 
 
 @dataclass(slots=True)
@@ -38,14 +45,15 @@ class _Session:
     ephemerals: list[Op] = field(default_factory=list)
 
     def alive_until_ns(self, time_ns: int) -> int:
-        """It cannot end by silence before this, by what was confirmed up to ``time_ns``."""
+        """The earliest time at which the session may expire, given its contacts up to
+        ``time_ns``."""
         sent = [op.invoke_ns for op in (self.opened, *self.contacts) if op.end_ns <= time_ns]
         least_ns = self.timeout_ns - self.timeout_ns * DRIFT_PPM // 1_000_000
         return max(sent) + least_ns if sent else NEVER
 
     @property
     def ends_from_ns(self) -> int:
-        """From when on its client may have ended it."""
+        """When the client began to close the session, or FOREVER if it did not."""
         return FOREVER if self.closing is None else self.closing.invoke_ns
 
 
@@ -129,7 +137,7 @@ def _report_early(judgement: Judgement, session: _Session, saw: str, op: Op, *op
 
 
 def _check_told(judgement: Judgement, session: _Session) -> None:
-    """Told *expired*: not before its time."""
+    """Check that the session was not reported as expired before its timeout had passed."""
     told = session.ended
     if told is None or told.f != "expired" or told.end_ns >= session.ends_from_ns:
         return
@@ -151,7 +159,7 @@ def _check_after_end(judgement: Judgement, session: _Session) -> None:
 
 
 def _check_look(judgement: Judgement, session: _Session, creation: Op, look: Op) -> None:
-    """There: then it has been made, and its session has not ended."""
+    """If the znode was found, check that it had been created and its session had not ended."""
     if look.result is None:
         return
     if look.end_ns < creation.invoke_ns:
@@ -167,7 +175,7 @@ def _check_look(judgement: Judgement, session: _Session, creation: Op, look: Op)
 
 
 def _check_absent(judgement: Judgement, session: _Session, creation: Op, look: Op) -> None:
-    """Gone though it had been made: then its session must have been able to end by then."""
+    """If a created znode was missing, check that its session could have ended by then."""
     if look.result is not None or not creation.is_ok or creation.end_ns >= look.invoke_ns:
         return
     if look.end_ns >= session.ends_from_ns:
@@ -177,7 +185,7 @@ def _check_absent(judgement: Judgement, session: _Session, creation: Op, look: O
 
 
 def _check_late(judgement: Judgement, whole: _Whole, session: _Session, look: Op) -> None:
-    """There though its client is gone: then the cluster must not have been whole for long."""
+    """If the znode outlived its crashed client, check that the session was not overdue."""
     if session.gone is None or whole.late_ns is None or look.result is None:
         return
     due_ns = max(session.gone.end_ns, whole.since_ns(look)) + session.timeout_ns + whole.late_ns
@@ -191,9 +199,11 @@ def _check_late(judgement: Judgement, whole: _Whole, session: _Session, look: Op
 
 
 class _Whole:
-    """Since when nothing has kept sessions from ending: no fault, and somebody was always
-    answered. A change of leaders gives every session its whole timeout again; it cannot pass
-    without a silence."""
+    """Finds the periods in which the cluster was healthy, and so able to expire sessions.
+
+    Healthy means that no fault was active and operations kept succeeding. A leader change restarts
+    every session's timeout, and shows as a gap between successes.
+    """
 
     def __init__(self, history: History) -> None:
         late_ms = history.meta.get("late_ms")
@@ -211,6 +221,6 @@ class _Whole:
         self._ends = list(accumulate((end_ns for _, end_ns in hindered), max))
 
     def since_ns(self, look: Op) -> int:
-        """As seen when ``look`` began; later than that if it is not whole."""
+        """Since when the cluster had been healthy as ``look`` began; a later time if it was not."""
         at = bisect_left(self._starts, look.invoke_ns)
         return self._ends[at - 1] if at else NEVER

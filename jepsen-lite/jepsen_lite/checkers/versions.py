@@ -1,11 +1,13 @@
-"""Registers with versions: each answer names its rank in the chain of writes. O(n log n).
+"""Checks versioned registers, where each reply gives its place among the writes. O(n log n).
 
-A node's version counts its writes, so there is no order to search for. The chain is laid out (one
-maker and one value for each version, no gaps that unanswered writes could not fill), then compared
-with real time. Exact for nodes that live as long as the history if at most one write was not
-answered; more leave open who made a version that nobody saw. Of nodes that are deleted and made
-again, ``born`` orders the lives, and the linearizability search checks the operations that
-return no version: deletes, refused creates and reads of a missing znode.
+A znode's version counts its writes, so no search is needed. The checker builds the chain of
+versions, each with one write and one value, fills gaps with unanswered writes, and compares the
+chain with real time. This is exact if the znode exists throughout and at most one write is
+unanswered. With more, it is unknown which write made a version that was never read.
+
+If a znode is deleted and created again, ``born`` orders its incarnations. The linearizability
+search checks the operations that return no version: deletes, refused creates and reads of a missing
+znode.
 """
 
 from __future__ import annotations
@@ -40,12 +42,12 @@ class _Chain:
     refused: list[Op] = field(default_factory=list)
     guesses: list[Op] = field(default_factory=list)
     was_created: bool = False
-    """Within the history: before that there was no node to have a version."""
+    """Whether the history has a create, before which the znode may not have existed."""
     was_deleted: bool = False
 
 
 def check(history: History) -> Judgement:
-    """Whether each key's chain is one, and agrees with real time."""
+    """Whether each key's versions form a single chain that agrees with real time."""
     judgement = Judgement("versions")
     checked = 0
     for key, ops in history.by_key().items():
@@ -189,7 +191,7 @@ def _see(judgement: Judgement, chain: _Chain, version: Version, value: Hashable,
 
 
 def _check_initial(judgement: Judgement, chain: _Chain, initial: Hashable) -> None:
-    """Version 0 of the first life, which the run prepared itself, holds ``meta["initial"]``."""
+    """Check that version 0 holds ``meta["initial"]`` if no recorded operation created it."""
     first = min(chain.values, default=(0, 1))
     if first[1] == 0 and first not in chain.makers:
         value, op = chain.values[first]
@@ -226,8 +228,8 @@ def _name_guesses(judgement: Judgement, chain: _Chain) -> None:
 
 
 def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
-    """Versions that nobody knows of were made by unanswered writes, each of which can have made
-    one that came after everything over before it began."""
+    """Check that an unanswered write accounts for each version that was never observed. A write can
+    only have made a version newer than all that were observed before it began."""
     tops: dict[int, int] = {}
     for born, version in chain.values:
         tops[born] = max(tops.get(born, 0), version)
@@ -299,8 +301,8 @@ def _stale(op: Op, rank: tuple[int, int, int], before: Ranked) -> str:
 
 
 def _check_refused(judgement: Judgement, chain: _Chain, ranked: list[Ranked]) -> None:
-    """A compare that failed did so at a version other than the expected one. Each takes the
-    first rank left to it: after what was over before, refusals included."""
+    """Check that each refused compare-and-set can have met a version other than the expected one.
+    Each is placed as early as the operations completed before it allow, refusals included."""
     after = oldest_after(ranked, chain.refused)
     top = max(chain.values, default=(0, 0))
     first = min(chain.values, default=top)[0]

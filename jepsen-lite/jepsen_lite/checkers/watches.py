@@ -34,7 +34,7 @@ class _Writes:
 
 @dataclass(slots=True)
 class _Watch:
-    """One watch as its process heard it. ``told``: everything up to here is known."""
+    """One watch as its client saw it, with the revision up to which it has delivered changes."""
 
     op: Op
     path: str
@@ -44,14 +44,14 @@ class _Watch:
     shown: int = UNKNOWN_REVISION
     """The greatest revision that an answer has shown too early."""
     owed: list[int] = field(default_factory=list)
-    """Revisions of acknowledged changes that it must tell, in order."""
+    """The sorted revisions of the acknowledged changes that the watch must deliver."""
     writes: dict[int, Op] = field(default_factory=dict)
     """A write at each of these revisions."""
     last: Op | None = None
-    """The event or bookmark that last raised ``told``."""
+    """The event or bookmark that last advanced the watch's revision."""
 
     def wants(self, kind: str, path: str) -> bool:
-        """Whether a change belongs to it."""
+        """Whether the watch covers this change."""
         if self.mode == "recursive":
             return path == self.path or path.startswith(self.path.rstrip("/") + "/")
         if path == self.path:
@@ -60,13 +60,13 @@ class _Watch:
         return self.mode == "children" and parent == self.path and kind != "data"
 
     def owed_after(self, revision: int) -> int | None:
-        """The first revision owed after this one."""
+        """The first revision after ``revision`` that the watch must deliver."""
         at = bisect_right(self.owed, revision)
         return self.owed[at] if at < len(self.owed) else None
 
 
 def check(history: History) -> Judgement:
-    """Whether each watch was told what happened."""
+    """Whether each watch delivered exactly the changes that it covers."""
     judgement = Judgement("watches")
     writes = _collect(history)
     watches: dict[Any, _Watch] = {}
@@ -90,7 +90,7 @@ def check(history: History) -> Judgement:
 
 
 def _heard_at(op: Op) -> tuple[int, int]:
-    """The order in which a process hears: by end, then as in the history."""
+    """The sort key for the order of arrival: completion time, then position in the history."""
     return op.end_ns, op.id
 
 
@@ -144,7 +144,7 @@ def _write(op: Op) -> str:
 
 
 def _answered(judgement: Judgement, watch: _Watch, op: Op) -> None:
-    """An answer that shows a revision came to the process of a watch."""
+    """Check that a reply to the watch's client did not overtake an event that it reflects."""
     if op.process != watch.op.process or op.invoke_ns < watch.op.end_ns:
         return
     owed = watch.owed_after(max(watch.told, watch.shown))
@@ -204,7 +204,7 @@ def _check_content(
     revision: int,
     changes: list[list[Json]],
 ) -> None:
-    """Each change was wanted and made by somebody; none of the revision's is missing."""
+    """Check that an event has exactly the changes of its revision that the watch covers."""
     known = {(kind, path): (value, by) for kind, path, value, by in writes.at.get(revision, ())}
     told = set()
     for kind, path, value in changes:

@@ -39,7 +39,7 @@ class _Cluster:
 
     @property
     def is_forward(self) -> bool:
-        """It was certainly present for some time."""
+        """Whether the register must have held this value throughout some interval."""
         return self.ends_ns < self.begins_ns
 
 
@@ -61,7 +61,8 @@ def check(history: History) -> Judgement:
 def _clusters(
     judgement: Judgement, key: str | int | None, ops: list[Op], initial: Hashable
 ) -> list[_Cluster] | None:
-    """None if two writes are of the same value: then clusters say nothing."""
+    """Group the operations by value. Returns None if a value was written twice, because the
+    algorithm needs unique values."""
     clusters: dict[Hashable, _Cluster] = {initial: _Cluster(None)}
     failed: dict[Hashable, Op] = {}
     for op in ops:
@@ -108,7 +109,7 @@ def _conflicts(clusters: list[_Cluster]) -> Iterator[tuple[_Cluster, _Cluster]]:
     """Pairs of which neither value can have come first."""
     forward = sorted((c for c in clusters if c.is_forward), key=lambda c: c.ends_ns)
     longest: list[_Cluster] = []
-    """Of the forward ones up to each position, the one that was present longest."""
+    """For each prefix of ``forward``, the cluster whose last operation began latest."""
     for cluster in forward:
         if longest and cluster.ends_ns < longest[-1].begins_ns:
             yield cluster, longest[-1]

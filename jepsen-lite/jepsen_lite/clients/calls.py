@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from jepsen_lite.history_file import Writer
 
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})
-"""Refusals that the log knows nothing of."""
+"""Errors that are recorded as failures and not compared with the log."""
 KINDS: Final[dict[type, str]] = {
     rq.Create: "create",
     rq.Delete: "delete",
@@ -98,7 +98,7 @@ def _is_stat(value: Any) -> bool:
 
 
 class _Waiting:
-    """Stands between the machine and who waits for an operation."""
+    """Wraps an operation's waiter to record the outcome before passing it on."""
 
     def __init__(self, session: RecordedSession, operation: Operation, call: Call) -> None:
         self.call = call
@@ -108,27 +108,27 @@ class _Waiting:
         self._is_told = False
 
     def done(self) -> bool:
-        """Told already, or who waits has given up."""
+        """Whether the outcome has been delivered, or the caller has stopped waiting."""
         return self._is_told or self._behind.done()
 
     def set_result(self, reply: Reply, /) -> None:
-        """Part of Waiter."""
+        """Record the reply and pass it to the caller."""
         self._is_told = True
         call = self.call
         parts = call.args if call.kind == "multi" else []
         call.revision, call.body = reply.revision, body_of(call.kind, reply.body, parts)
-        # A close of a session that had expired meanwhile is done, too, but not by this write.
+        # Closing an expired session also succeeds, but this write is not what ended it.
         closed_anyway = call.kind == "close" and reply.xid == 0
         self._session.was_closed |= call.kind == "close"
         if call.kind == "delete":
             self._session.last_delete = call
         if call.kind == "children" and (reply.body[2] or call.args[1:]):
-            call.revision = UNKNOWN_REVISION  # a page: a model only lists all of them
+            call.revision = UNKNOWN_REVISION  # The checker compares only full listings.
         self._session.ended(self, Outcome.INFO if closed_anyway else Outcome.OK)
         self._behind.set_result(reply)
 
     def set_exception(self, error: BaseException, /) -> None:
-        """Part of Waiter."""
+        """Record the error and pass it to the caller."""
         self._is_told = True
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
@@ -145,7 +145,7 @@ class _Waiting:
 
 
 class RecordedSession(Session):
-    """The library's session machine, observed before and after everything that it does."""
+    """The client's session state machine, extended to record requests and their outcomes."""
 
     def __init__(
         self,
@@ -163,7 +163,7 @@ class RecordedSession(Session):
         self.last_delete: Call | None = None
         """Its revision is needed to check watch events, and the client does not return it."""
         self.was_closed = False
-        """The service has said that the session has ended, as its client asked."""
+        """Whether a close request has completed successfully."""
 
     # --- the machine's entrances ------------------------------------------------------------------
 
@@ -176,24 +176,24 @@ class RecordedSession(Session):
         args, level = arguments(operation.request)
         call = Call(self.session_id, 0, kind, args, time.monotonic_ns(), level=level)
         waiting = _Waiting(self, operation, call)
-        super().submit(operation, first=first, bounded=bounded)  # refused: nobody has asked
+        super().submit(operation, first=first, bounded=bounded)  # If it raises, record nothing.
         operation.waiter = waiting
         self._waiting[waiting] = None
 
     def take_output(self, now_ms: int) -> list[bytes]:
-        """What is sent may have been given its number."""
+        """Return the frames to send, and note the sequence numbers that writes were given."""
         frames = super().take_output(now_ms)
         self._note()
         return frames
 
     def receive(self, data: bytes, now_ms: int) -> None:
-        """Answers."""
+        """Process bytes from the server, and update the pending calls."""
         self._note()
         super().receive(data, now_ms)
         self._note()
 
     def lost(self, why: str) -> None:
-        """What is under way will be sent again."""
+        """Handle a lost connection, and mark the pending calls as resent."""
         self._note()
         for waiting in self._waiting:
             waiting.call.sent_again = True
@@ -201,13 +201,13 @@ class RecordedSession(Session):
         self._note()
 
     def tick(self, now_ms: int) -> None:
-        """Operations may run out of time."""
+        """Advance the timers, and record the calls that time out."""
         self._note()
         super().tick(now_ms)
         self._note()
 
     def close(self) -> None:
-        """Whatever is left will never be known."""
+        """Close the session, and record the pending calls with an unknown outcome."""
         self._note()
         super().close()
         for waiting in tuple(self._waiting):
@@ -216,7 +216,7 @@ class RecordedSession(Session):
     # --- what they leave --------------------------------------------------------------------------
 
     def ended(self, waiting: _Waiting, outcome: Outcome) -> None:
-        """A call has its outcome."""
+        """Write a call to the history with its outcome, unless it is already there."""
         if waiting not in self._waiting:
             return  # it has been written
         del self._waiting[waiting]
@@ -227,8 +227,9 @@ class RecordedSession(Session):
         self._writer.call(call)
 
     def _note(self) -> None:
-        """Sessions and numbers of what is under way, before the machine may forget them. A write
-        that had a number when its session ended keeps both: its fate is asked for."""
+        """Copy session ids and sequence numbers to the pending calls before the session resets
+        them. A numbered write keeps both when its session ends, so that it can be found in the
+        log."""
         session = self.session_id
         for waiting in tuple(self._waiting):
             call, seq = waiting.call, waiting.operation.seq
@@ -242,8 +243,8 @@ class RecordedSession(Session):
                 self._given_up(waiting)
 
     def _given_up(self, waiting: _Waiting) -> None:
-        """Nobody waits for this write. Until it has been answered its number may turn out to be
-        without effect, and another write's."""
+        """Record an abandoned write as failed once it loses its sequence number, which another
+        write may then use, or as unknown once its session ends. Until then it stays pending."""
         call = waiting.call
         if not waiting.operation.seq and call.session == self.session_id:
             call.seq = 0

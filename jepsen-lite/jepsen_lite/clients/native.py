@@ -36,7 +36,7 @@ REFUSALS: Final[dict[type[errors.CoordError], type[store.RefusedError]]] = {
 
 
 def translated(error: errors.CoordError) -> store.StoreError:
-    """The library's error as a refusal or a doubt."""
+    """Convert a client error to a RefusedError or an InDoubtError."""
     kind = REFUSALS.get(type(error))
     if kind is not None:
         return kind(str(error))
@@ -56,7 +56,7 @@ async def ask(work: Awaitable[T]) -> T:
 
 
 class _Dial:
-    """TCP until told to hang up for good."""
+    """A TCP dialer that can drop its connections and refuse new ones, to imitate a crash."""
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._dial = TcpDialer(tls)
@@ -129,7 +129,7 @@ class NativeStore(Store):
                 await self.client.close()
 
     async def end_session(self) -> None:
-        """Close, and be told that the session has ended. Raises InDoubtError if nobody says so."""
+        """Close the session. Raises InDoubtError if the close is not confirmed."""
         await self.close()
         if not self._session.was_closed:
             raise store.InDoubtError("no reply to the close request")

@@ -17,7 +17,7 @@ from jepsen_lite.history import UNKNOWN_REVISION
 
 
 class StoreError(Exception):
-    """``text``: its kind, a colon, and what the client library said."""
+    """The base class of the errors that a store raises."""
 
     @property
     def text(self) -> str:
@@ -28,7 +28,7 @@ class StoreError(Exception):
 
 
 class RefusedError(StoreError):
-    """It certainly did not happen."""
+    """The operation certainly had no effect."""
 
 
 class NoNodeError(RefusedError):
@@ -44,15 +44,15 @@ class ConflictError(RefusedError):
 
 
 class UnavailableError(RefusedError):
-    """Nobody could be asked."""
+    """The service was unreachable, or could not accept the request."""
 
 
 class InDoubtError(StoreError):
-    """Nobody knows whether it happened or will."""
+    """The operation may have taken effect, or may still do so."""
 
 
 class SessionLostError(InDoubtError):
-    """The session ended while it was under way."""
+    """The session ended while the request was in flight."""
 
 
 class Value(NamedTuple):
@@ -162,7 +162,7 @@ class Store(ABC):
 
     @abstractmethod
     async def commit(self, parts: Sequence[Part]) -> int:
-        """All of it or nothing; the revision if known. Raises ConflictError."""
+        """Apply ``parts`` atomically and return the revision, if known. Raises ConflictError."""
 
     async def ensure(self, path: str, data: bytes = b"") -> None:
         """Create a node unless it is there."""

@@ -49,7 +49,7 @@ logging.getLogger("kazoo.client").setLevel(logging.CRITICAL)
 
 
 def translated(error: Exception) -> StoreError:
-    """Kazoo's error as a refusal or a doubt."""
+    """Convert a kazoo error to a RefusedError or an InDoubtError."""
     for kind, refusal in REFUSALS:
         if isinstance(error, kind):
             return refusal(str(error))
@@ -143,7 +143,7 @@ class KazooStore(Store):
         return asked.value
 
     async def _fresh(self, path: str) -> None:
-        """See to it that the next read shows what was acknowledged to anybody before."""
+        """Make the next read reflect every write that has been acknowledged to any client."""
         if self._barrier == "write":
             await self._ask(self._client.set_async(self._own, b""))
         else:

@@ -45,7 +45,7 @@ class Node(Protocol):
     address: str
     """host:port where clients reach it, through a proxy if there is one."""
     direct: str
-    """host:port that no fault stands before, for questions and commands of the harness."""
+    """The host:port that the harness uses, which bypasses network faults."""
     process: ServerProcess
     directory: Path
 
@@ -60,7 +60,7 @@ async def take_down(node: Node, owner: object) -> None:
 
 
 async def bring_back(node: Node, owner: object) -> None:
-    """Start a node that is down, unless somebody else keeps it so."""
+    """Withdraw ``owner``'s hold on a stopped node, and start it if no other owner remains."""
     process = node.process
     process.kept_down_by.discard(owner)
     if not process.kept_down_by and not process.is_running:
@@ -68,7 +68,7 @@ async def bring_back(node: Node, owner: object) -> None:
 
 
 class Cluster(ABC):
-    """Servers, and the ways between them. Use with ``async with``."""
+    """The servers under test and the network between them."""
 
     name: str
     abilities: frozenset[Ability]
@@ -91,16 +91,16 @@ class Cluster(ABC):
 
     @abstractmethod
     async def leader(self) -> Node | None:
-        """Who leads now, as a majority of those who answer says; None if nobody knows."""
+        """The current leader, or None if it cannot be determined."""
 
     @abstractmethod
     async def wait_healthy(self, within_s: float) -> None:
-        """Until every node serves and follows one leader. Raises ClusterError that says what is
-        missing."""
+        """Wait until every node serves and follows one leader. Raises ClusterError with the reason
+        if they do not."""
 
     async def wait_converged(self, within_s: float) -> str:
-        """Until all nodes hold the same data; how that was seen, empty if it cannot be.
-        Raises ClusterError."""
+        """Wait until all nodes hold the same data. Returns the evidence, or an empty string if this
+        cluster cannot compare them. Raises ClusterError."""
         await self.wait_healthy(within_s)
         return ""
 
@@ -115,7 +115,7 @@ class Cluster(ABC):
             await self.wait_for_log()
 
     async def versions(self) -> dict[str, Any]:
-        """What runs here: for the report."""
+        """The software versions, for the report."""
         return {}
 
     @property
@@ -135,11 +135,11 @@ class Cluster(ABC):
         return tuple(node for node in self.nodes if node not in self.observers)
 
     def node(self, name: str) -> Node:
-        """The node called so. Raises KeyError."""
+        """The node with this name. Raises KeyError."""
         return {node.name: node for node in self.nodes}[name]
 
     def lack_of(self, needs: frozenset[Ability]) -> str:
-        """What of ``needs`` cannot be done here, as a sentence; empty if all can."""
+        """A message that names the unsupported abilities in ``needs``; empty if there are none."""
         missing = sorted(ability.value for ability in needs - self.abilities)
         return f"cluster {self.name} does not support {'; '.join(missing)}" if missing else ""
 
@@ -150,4 +150,4 @@ class Cluster(ABC):
 
 
 class ClusterError(Exception):
-    """The cluster does not do what it must before a run can begin or end."""
+    """The cluster could not be started, controlled or brought to a healthy state."""

@@ -1,4 +1,4 @@
-"""A docker-compose project and its containers: started, killed, frozen, cut off, with proof."""
+"""Starts, kills, pauses and disconnects the containers of a Docker Compose project."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Engine:
         self._compose = ["docker-compose"] if beside else ["docker", "compose"]
 
     def take(self) -> None:
-        """Make the project ours, and empty. Raises ClusterError."""
+        """Lock the project and remove what an earlier run left. Raises ClusterError."""
         lock = (Path(tempfile.gettempdir()) / f"{PROJECT}-compose").open("a", encoding="ascii")
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -50,12 +50,12 @@ class Engine:
                 self.compose("down", "--volumes", "--remove-orphans")
 
     def compose(self, *arguments: str) -> str:
-        """A command on the project; what it printed. Raises ClusterError."""
+        """Run a Compose command on the project and return its output. Raises ClusterError."""
         where = ["--project-name", PROJECT, "--file", str(self.file)]
         return self._run([*self._compose, *where, *arguments])
 
     def docker(self, *arguments: str) -> str:
-        """A command of the engine; what it printed. Raises ClusterError."""
+        """Run a Docker command and return its output. Raises ClusterError."""
         return self._run(["docker", *arguments])
 
     def _run(self, command: list[str]) -> str:
@@ -75,7 +75,7 @@ class Engine:
         return done.stdout
 
     def services(self) -> list[str]:
-        """Those of the file that are nodes: node1, node2, …"""
+        """The services in the compose file that are coord servers: node1, node2, …"""
         found = self.compose("config", "--services").split()
         return sorted(
             (name for name in found if name.removeprefix("node").isdecimal()),
@@ -93,7 +93,7 @@ class Container(ServerProcess):
         self._id = ""
 
     def found(self) -> None:
-        """It runs: learn what it is called. Raises ClusterError."""
+        """Look up the container's id after Compose has started it. Raises ClusterError."""
         self._id = self._engine.compose("ps", "--quiet", self._service).strip()
         self.starts = 1
         self.was_told_to_end = False
@@ -157,16 +157,16 @@ class Container(ServerProcess):
     # --- networks ---------------------------------------------------------------------------------
 
     def networks(self) -> list[str]:
-        """Those it is attached to, by name."""
+        """The names of the networks that the container is attached to."""
         form = "{{json .NetworkSettings.Networks}}"
         return sorted(json.loads(self._engine.docker("inspect", "--format", form, self._id)))
 
     def disconnect(self, networks: Sequence[str]) -> None:
-        """Take networks away from it."""
+        """Detach the container from these networks."""
         for network in networks:
             self._engine.docker("network", "disconnect", network, self._id)
 
     def connect(self, networks: Sequence[str]) -> None:
-        """Give it back those it has not."""
+        """Attach the container to each of these networks that it is not already on."""
         for network in set(networks) - set(self.networks()):
             self._engine.docker("network", "connect", "--alias", self._service, network, self._id)

@@ -1,4 +1,4 @@
-"""What is the same for every cluster of coord's nodes, wherever they run."""
+"""Health, convergence and log queries that the coord clusters share."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ class CoordCluster(Cluster):
 
     clients = ("native", "kazoo")
     is_starting = False
-    """A node that ends now will not come back by itself."""
+    """True during startup, when a server's exit ends the wait for health with an error."""
 
     async def status(self) -> list[dict[str, Any] | None]:
-        """What each node says of itself."""
+        """Each node's status, or None if it does not answer."""
         return await watching.all_status(node.direct for node in self.nodes)
 
     async def leader(self) -> Node | None:

@@ -1,4 +1,4 @@
-"""The disk of one node, as ``servers/disk.c`` lets it be: slow, failing, full, forgetful."""
+"""Controls the shim ``servers/disk.c``, which injects disk faults into one node."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def build(directory: Path) -> Path:
 
 
 class Counts(NamedTuple):
-    """What the shim has done so far."""
+    """The numbers of delayed syncs, failed calls and reports of a full disk."""
 
     delayed: int
     failed: int
@@ -61,7 +61,7 @@ class Disk:
             "JEPSEN_LITE_DISK_CONTROL": str(control),
             "JEPSEN_LITE_DISK_UNDO": str(self._undo),
             "JEPSEN_LITE_BOOT_ID": str(self._boot_id),
-            # The shim sees what goes through libc: a node of coord's shall write with a thread.
+            # The shim intercepts only libc's write functions, which direct I/O bypasses.
             "COORD_STORAGE_DIRECT_IO": "false",
         }
 
@@ -76,22 +76,22 @@ class Disk:
         write_error: int = 0,
         is_full: bool = False,
     ) -> None:
-        """From now on the disk is like this; without arguments it is well."""
+        """Set the disk's faults. A call without arguments clears them."""
         self._control[: _COMMAND.size] = _COMMAND.pack(
             sync_delay_ms, sync_error, write_error, is_full
         )
 
     def counts(self) -> Counts:
-        """What has been done to the node."""
+        """How many calls the shim has affected so far."""
         return Counts(*_CONTROL.unpack_from(self._control, 0)[4:])
 
     def close(self) -> None:
-        """Let go of what is shared with the node."""
+        """Unmap the control file that is shared with the node."""
         self._control.close()
 
     def lose_power(self, dice: random.Random) -> tuple[int, int]:
-        """The process has been killed: put back a random part of what was not synced, page by
-        page, and let the machine have started anew. (pages put back, pages that could be)."""
+        """Roll back a random subset of the unsynced pages and change the boot id. Call this after
+        killing the process. Returns (pages rolled back, unsynced pages)."""
         back = known = 0
         files = [path for name in SYNCED for path in self._data.rglob(name)]
         by_inode = {path.stat().st_ino: path for path in files}
@@ -112,8 +112,8 @@ class Disk:
 
 
 def _old_pages(content: bytes) -> list[tuple[int, bytes]]:
-    """(offset, what stood there) of an undo file; a page that did not exist was zero. The last
-    record may be cut short: then its write had not begun."""
+    """Parse an undo file into (offset, previous contents), padding new pages with zeros. A
+    truncated last record is ignored, because its write had not begun."""
     pages: list[tuple[int, bytes]] = []
     at = 0
     while at + _OLD.size <= len(content):

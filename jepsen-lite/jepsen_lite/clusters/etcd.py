@@ -18,7 +18,8 @@ ANSWER_WITHIN_S: Final = 1.0
 
 
 class EtcdCluster(PeerCluster):
-    """All members must name one address of each: a proxy that finds out who dials."""
+    """An etcd cluster. All peers reach a member at the same address, so each member has one peer
+    proxy, which looks up the process that connects."""
 
     name = "etcd"
     clients = ("etcd",)

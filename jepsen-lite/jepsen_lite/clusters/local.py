@@ -1,4 +1,4 @@
-"""coord on this machine: a process for each node, every way between them through a proxy."""
+"""A local coord cluster with a process for each node and a proxy on every link."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ SETTINGS: Final[Mapping[str, str]] = {
 
 
 def is_message_batch(body: bytes) -> bool:
-    """Whether a frame between nodes holds messages of Raft (a msgpack array), which coord allows
-    to be lost, doubled and overtaken; a map is a link's own business."""
+    """Whether a peer frame holds Raft messages (a msgpack array), which may be dropped, duplicated
+    or reordered. A map controls the link itself and must be left alone."""
     return bool(body) and (body[0] & 0xF0 == 0x90 or body[0] in {0xDC, 0xDD})
 
 
@@ -69,7 +69,7 @@ class LocalNode:
         self.process.start([*self.command, *arguments], self.environment, self.descriptors)
 
     async def clock(self, **change: float) -> dict[str, float]:
-        """Move its clock; what it shows now. Raises OSError, ClusterError."""
+        """Change the node's clock and return its readings. Raises OSError, ClusterError."""
         reader, writer = await asyncio.open_unix_connection(str(self.clock_socket))
         try:
             writer.write(json.dumps(change).encode())
@@ -82,7 +82,7 @@ class LocalNode:
         return shown
 
     def wipe(self) -> None:
-        """Lose the disk."""
+        """Delete the data directory of the stopped node."""
         assert not self.process.is_running
         shutil.rmtree(self.directory, ignore_errors=True)
 
@@ -90,8 +90,8 @@ class LocalNode:
 class LocalCluster(CoordCluster):
     """``count`` voters and ``observers`` further nodes under ``work_dir``.
 
-    ``planted``: a bug of ``tests.mutants`` to start them with.
-    ``with_disks``: their disks can be made bad, which costs them a little even while they are well.
+    ``planted``: a bug of ``tests.mutants`` to start them with. ``with_disks``: preload the disk
+    fault shim, which slows the nodes a little even without a fault.
     """
 
     name = "local"
@@ -131,7 +131,8 @@ class LocalCluster(CoordCluster):
         self._planted = planted
         self._settings = {**SETTINGS, **(settings or {})}
         self._life: tuple[int, int] | None = None
-        """A pipe whose end tells the nodes that the harness is gone, however it went."""
+        """A pipe that closes when the harness exits, even by SIGKILL, so that the nodes exit
+        too."""
         self._sockets: tempfile.TemporaryDirectory[str] | None = None
         self.local_nodes = tuple(map(self.make_node, range(1, count + observers + 1)))
         self.nodes, self.observers = self.local_nodes, self.local_nodes[count:]
@@ -144,7 +145,7 @@ class LocalCluster(CoordCluster):
         return LocalNode(number, self.work_dir / f"n{number}", peer, client)
 
     def connect(self, node: LocalNode) -> Mapping[int, str]:
-        """Say where clients reach a node; where it is to dial others, if not where they are."""
+        """Set the node's client address, and return the addresses for its ``peers.dial``."""
         node.address = f"{ports.HOST}:{self._proxy(CLIENTS, node.name, node.client)}"
         return {
             other.id: f"{ports.HOST}:{self._proxy(node.name, other.name, other.peer)}"
@@ -174,7 +175,7 @@ class LocalCluster(CoordCluster):
         node.command = [sys.executable, "-m", *planted, "jepsen_lite.servers"]
 
     def _proxy(self, source: str, destination: str, target: tuple[str, int]) -> int:
-        """The port of a proxy for one way."""
+        """Create a proxy for one link and return its port."""
         framing = None if source == CLIENTS else is_message_batch
         proxy = Proxy(self.network, destination, target, source, framing=framing, dice=self._dice)
         port = next(self._ports)

@@ -5,7 +5,7 @@ and everything else goes with the namespaces. A run that was killed leaves them 
 finds them by their names, and by the lock that nobody holds any more.
 
 Each node has two addresses: ``seen`` by other nodes and by clients, and ``behind``, for the
-harness, before which no fault stands.
+harness, which faults do not affect.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import IO, Final
 from jepsen_lite.clusters.cluster import ClusterError
 
 RUNS_MAX: Final = 32
-"""At the same time on one machine."""
+"""The maximum number of concurrent runs on one machine."""
 TOOLS: Final = ("ip", "iptables", "ss")
 WITHIN_S: Final = 20.0
 _HARNESS: Final = 254
@@ -31,7 +31,7 @@ _PREFIX: Final = "jepsen-lite"
 
 
 def run(*command: str, given: str = "") -> str:
-    """Run a command; what it printed. Raises ClusterError."""
+    """Run a command and return its output. Raises ClusterError."""
     try:
         done = subprocess.run(
             command, input=given, capture_output=True, text=True, check=False, timeout=WITHIN_S
@@ -44,7 +44,7 @@ def run(*command: str, given: str = "") -> str:
 
 
 def check_able() -> None:
-    """Raises ClusterError that says what is missing."""
+    """Raise ClusterError unless the tools are installed and this process runs as root."""
     missing = [tool for tool in TOOLS if shutil.which(tool) is None]
     if missing:
         raise ClusterError(f"netns needs {', '.join(missing)}: apt-get install iproute2 iptables")
@@ -53,7 +53,8 @@ def check_able() -> None:
 
 
 class Namespaces:
-    """Those of one run of ``count`` nodes. ``close`` may be called at any time, and twice."""
+    """The namespaces of one run of ``count`` nodes. ``close`` may be called at any time, and
+    twice."""
 
     def __init__(self, count: int) -> None:
         """Take the first network that no other run uses. Raises ClusterError."""
@@ -74,11 +75,11 @@ class Namespaces:
             raise ClusterError(f"the limit of {RUNS_MAX} concurrent netns runs is reached")
 
     def seen(self, number: int = _HARNESS) -> str:
-        """The address of a node (of the clients) that faults stand before."""
+        """The address of a node, or by default of the clients, that is subject to faults."""
         return f"198.18.{self.network}.{number}"
 
     def behind(self, number: int = _HARNESS) -> str:
-        """The address of a node (of the harness) that no fault stands before."""
+        """The address of a node, or by default of the harness, that bypasses faults."""
         return f"198.19.{self.network}.{number}"
 
     def name(self, number: int) -> str:
@@ -86,11 +87,11 @@ class Namespaces:
         return f"{_PREFIX}-{self.network}-n{number}"
 
     def within(self, number: int) -> list[str]:
-        """What makes a command run on a node."""
+        """The prefix that runs a command in a node's namespace."""
         return ["ip", "netns", "exec", self.name(number)]
 
     def open(self) -> None:
-        """Make everything. Raises ClusterError."""
+        """Create the namespaces, the bridge and the links. Raises ClusterError."""
         bridge = self.name(0)
         run("ip", "netns", "add", bridge)
         run("ip", "-n", bridge, "link", "add", "bridge", "type", "bridge")
@@ -103,7 +104,7 @@ class Namespaces:
         self._join(_HARNESS, None)
 
     def _join(self, number: int, space: str | None) -> None:
-        """A cable to the bridge from a namespace; None: from the machine itself."""
+        """Connect a namespace to the bridge with a veth pair. None means the host's namespace."""
         bridge, port = self.name(0), f"port{number}"
         cable = _cable(self.network) if space is None else "eth0"
         where = [] if space is None else ["-n", space]
@@ -140,8 +141,8 @@ def _locked(network: int) -> IO[str] | None:
 
 
 def _remove(network: int) -> None:
-    """End what still runs in a network's namespaces, a frozen process too, then remove them. The
-    cables go with their ends."""
+    """Kill the processes in a network's namespaces, paused ones included, and delete the
+    namespaces. That also deletes their veth pairs."""
     for name in _present(network):
         with contextlib.suppress(ClusterError):
             for pid in run("ip", "netns", "pids", name).split():
@@ -149,7 +150,7 @@ def _remove(network: int) -> None:
                     os.kill(int(pid), signal.SIGKILL)
         with contextlib.suppress(ClusterError):
             run("ip", "netns", "delete", name)
-    # The other end has gone, but the kernel takes its time.
+    # The kernel removes the host's end of the veth pair asynchronously, so it may still exist.
     if Path(f"/sys/class/net/{_cable(network)}").exists():
         with contextlib.suppress(ClusterError):
             run("ip", "link", "delete", _cable(network))

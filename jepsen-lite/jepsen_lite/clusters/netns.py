@@ -1,4 +1,4 @@
-"""coord on this machine, each node with a network of its own: what is cut is cut by the kernel."""
+"""A local coord cluster in network namespaces, where the kernel applies the network faults."""
 
 from __future__ import annotations
 

@@ -20,23 +20,23 @@ class Conditions:
     """How one path treats what is sent along it. Chances are between 0 and 1, for each frame."""
 
     is_cut: bool = False
-    """Nothing crosses: it waits, as if retransmitted, until healed or given up."""
+    """Whether the path is blocked. Data waits until it heals or the connection times out."""
     delay_s: float = 0.0
     jitter_s: float = 0.0
     """Added to the delay: uniform between 0 and this."""
     bytes_per_s: float = 0.0
-    """0: as fast as it goes."""
+    """The bandwidth limit, or 0 for none."""
     drop: float = 0.0
     duplicate: float = 0.0
-    """Sent, and once more later."""
+    """The probability that a frame is delivered a second time, later."""
     reorder: float = 0.0
-    """Sent later than what follows it."""
+    """The probability that a frame is held back, so that later ones overtake it."""
     late_s: float = 0.3
-    """How much later, at most."""
+    """The maximum delay of a duplicated or reordered frame."""
 
     @property
     def is_clear(self) -> bool:
-        """Nothing is done to what is sent."""
+        """Whether the path carries traffic without any fault."""
         return not (
             self.is_cut
             or self.delay_s
@@ -59,25 +59,25 @@ class Path:
     source: str
     destination: str
     conditions: Conditions = CLEAR
-    """What all faults together make of it."""
+    """The combination of all ``layers``."""
     layers: dict[object, Conditions] = field(default_factory=dict)
-    """What each fault makes of it."""
+    """The conditions that each active fault imposes."""
     crossed_bytes: int = 0
     crossed_frames: int = 0
     held_frames: int = 0
-    """Had to wait for a cut path, or for bandwidth."""
+    """The number of frames that a proxy queued, or of packets that the filter dropped."""
     dropped: int = 0
     duplicated: int = 0
     reordered: int = 0
     waited: int = 0
-    """Connections that were attempted while a way was cut."""
+    """The number of connections attempted while either direction was cut."""
     connections: int = 0
-    """Open now."""
+    """The number of open connections."""
     listeners: list[Callable[[], None]] = field(default_factory=list)
     """Called after each change of the conditions. One for each open pipe."""
 
     def lay(self, owner: object, conditions: Conditions) -> None:
-        """What ``owner`` makes of this path from now on; CLEAR: nothing."""
+        """Set the conditions that ``owner`` imposes on this path. CLEAR removes them."""
         if conditions == self.layers.get(owner, CLEAR):
             return
         if conditions.is_clear:
@@ -111,7 +111,7 @@ class NetworkState:
     def __init__(self) -> None:
         self._paths: dict[tuple[str, str], Path] = {}
         self._connections: dict[Callable[[], None], tuple[str, str]] = {}
-        """How to reset an open connection → who talks over it."""
+        """The two ends of each open connection, keyed by the function that resets it."""
 
     def path(self, source: str, destination: str) -> Path:
         """The path from ``source`` to ``destination``."""
@@ -124,14 +124,14 @@ class NetworkState:
         return iter(tuple(self._paths.values()))
 
     def lay(self, owner: object, wanted: Mapping[tuple[str, str], Conditions]) -> None:
-        """What ``owner`` makes of these paths from now on; of all others, nothing any more."""
+        """Set ``owner``'s conditions on these paths, and remove them from all other paths."""
         for source, destination in wanted:
             self.path(source, destination)
         for path in self:
             path.lay(owner, wanted.get((path.source, path.destination), CLEAR))
 
     def measure(self) -> None:
-        """See to it that what paths count is true now."""
+        """Update the paths' counters. Proxies keep them current, so the default does nothing."""
 
     def clear(self) -> None:
         """Heal everything, whoever did it."""
@@ -144,11 +144,12 @@ class NetworkState:
         self._connections[reset] = ends
 
     def closed(self, reset: Callable[[], None]) -> None:
-        """That connection is over."""
+        """Forget a connection that was registered with :meth:`opened`."""
         self._connections.pop(reset, None)
 
     def reset(self, chosen: Callable[[tuple[str, str]], bool]) -> int:
-        """Break the open connections whose (dialler, dialled) are chosen; how many there were."""
+        """Reset the connections whose (source, destination) ``chosen`` accepts; return the
+        count."""
         doomed = [reset for reset, ends in self._connections.items() if chosen(ends)]
         for reset in doomed:
             reset()

@@ -34,7 +34,8 @@ def inode_of(address: tuple[str, int]) -> str | None:
 
 
 def owner_of(address: tuple[str, int], candidates: Iterable[tuple[str, int]]) -> str | None:
-    """Whose the connection from this address is. ``candidates``: (name, process id)."""
+    """The name of the process that connected from this address. ``candidates``: (name, process
+    id)."""
     inode = inode_of(address)
     if inode is None:
         return None

@@ -1,7 +1,7 @@
-"""Network faults made by the kernel: rules of iptables in each node's own namespace.
+"""Network faults as iptables rules in each node's namespace.
 
-What comes from another node, or from clients, is counted and dropped where it arrives; what goes
-to clients, where it leaves. TCP then does what it does: it sends again, and gives up in its time.
+Packets from peers and clients are counted and dropped as they reach a node, and packets to clients
+as they leave it. TCP retransmits and times out as on a real network.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ class _Way(NamedTuple):
 
 
 class PacketFilter(NetworkState):
-    """Paths between nodes called n1, n2, … and the clients. It can cut them and lose packets on
-    them; delays and bandwidths it has not."""
+    """The paths between the nodes and the clients. Supports partitions and packet loss, but not
+    delays or bandwidth limits."""
 
     def __init__(self, spaces: Namespaces, peer_port: int, client_port: int) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class PacketFilter(NetworkState):
         self._client_port = client_port
         self._ways: dict[tuple[str, str], _Way] = {}
         self._rules: dict[_Way, str] = {}
-        """What is done on a way now, beside counting."""
+        """The drop rule that is installed for each path, if any."""
         self._dropped: dict[_Way, int] = {}
         """Packets that earlier rules have dropped."""
         names = {f"n{number}": number for number in spaces.numbers}
@@ -48,7 +48,7 @@ class PacketFilter(NetworkState):
                     self._ways[other, name] = _Way(number, "INPUT", match)
 
     def open(self) -> None:
-        """Count everything, drop nothing. Raises ClusterError."""
+        """Install the rules that count each path's traffic. Raises ClusterError."""
         for number in self._spaces.numbers:
             ways = [way for way in self._ways.values() if way.number == number]
             self._change(number, [f"-A {way.chain} {way.match}" for way in ways])
@@ -62,7 +62,7 @@ class PacketFilter(NetworkState):
         self._apply()
 
     def _apply(self) -> None:
-        """Make the kernel's rules those of the conditions; counters are exact afterwards."""
+        """Update the iptables rules to match the conditions, and refresh the counters."""
         self.measure()
         changes: dict[int, list[str]] = {}
         for pair, way in self._ways.items():
@@ -101,7 +101,8 @@ class PacketFilter(NetworkState):
                     _count_dropped(path, self._dropped.get(_Way(number, chain, match), 0), packets)
 
     def reset(self, chosen: Callable[[tuple[str, str]], bool]) -> int:
-        """Break the open connections whose (dialler, dialled) are chosen; how many there were."""
+        """Reset the connections whose (source, destination) ``chosen`` accepts; return the
+        count."""
         broken = 0
         for (dialler, dialled), way in self._ways.items():
             if dialled == CLIENTS or not chosen((dialler, dialled)):

@@ -1,4 +1,4 @@
-"""Servers of other systems on this machine: what the tool itself can be checked with."""
+"""The base of the local ZooKeeper and etcd clusters, which serve to validate jepsen-lite itself."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class PeerCluster(Cluster):
         return PeerNode(number, work_dir, next(self.ports))
 
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
-        """The port of a proxy; ``source`` None: whichever of our servers dials."""
+        """Create a proxy and return its port. Without ``source``, it looks up who connects."""
         dialler = source if source is not None else self._dialler
         proxy = Proxy(self.network, destination, target, dialler, framing=None, dice=self._dice)
         port = next(self.ports)

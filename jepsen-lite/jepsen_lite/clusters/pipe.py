@@ -13,9 +13,9 @@ from typing import Final
 from jepsen_lite.clusters.network_state import Path
 
 HELD_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Waiting on one pipe; past it the sender is not read from any more."""
+"""A pipe stops reading from its sender while it has more than this queued."""
 LATE_FRAMES_MAX: Final = 256
-"""Frames that are to arrive later, on one path."""
+"""The maximum number of duplicated or reordered frames that wait on one path."""
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 _LENGTH: Final = struct.Struct(">I")
 
@@ -30,8 +30,8 @@ class Frames:
         self._rest = b""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Frames completed by ``data``. A length that cannot be one ends the framing: what is
-        here is given as it is."""
+        """Return the frames that ``data`` completes. After an impossible length, the rest of the
+        buffer is returned unsplit."""
         data = self._rest + data
         frames: list[bytes] = []
         at = 0
@@ -74,7 +74,7 @@ class Late:
             self.pipes[-1].put(frame)
 
     def close(self) -> None:
-        """Forget them."""
+        """Discard the frames that are waiting."""
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()
@@ -106,7 +106,7 @@ class Pipe:
         self._free_at = 0.0
         self._opened = False
         self._is_ended = False
-        """The end has been passed on."""
+        """Whether the end of the stream has been forwarded."""
         self.source: asyncio.Transport | None = None
         self.sink: asyncio.Transport | None = None
 
@@ -121,7 +121,7 @@ class Pipe:
             resume(self.source)
 
     def close(self) -> None:
-        """The connection is over; what waits is lost."""
+        """Detach from the path and discard the queued data."""
         if self._opened:
             self._opened = False
             self.path.listeners.remove(self._changed)
@@ -163,7 +163,7 @@ class Pipe:
         self.put(frame)
 
     def put(self, data: bytes) -> None:
-        """Send after what is here already, when the path lets it; b"" ends the stream."""
+        """Forward ``data`` in order, as the path's conditions allow. b"" ends the stream."""
         if self._opened and not self._queue and self.path.conditions.is_clear:
             self._send(data)
             return
@@ -225,6 +225,6 @@ class Pipe:
 
 
 def resume(transport: asyncio.Transport) -> None:
-    """Read from it again."""
+    """Resume reading from a transport that is paused and still open."""
     if not transport.is_closing() and not transport.is_reading():
         transport.resume_reading()

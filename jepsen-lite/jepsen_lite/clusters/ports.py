@@ -12,16 +12,15 @@ from typing import Final
 
 HOST: Final = "127.0.0.1"
 FIRST: Final = 23_000
-"""This and the COUNT from here lie below the range that the kernel takes for outgoing
-connections."""
+"""The default range lies below the kernel's ephemeral ports."""
 COUNT: Final = 2_000
 BLOCK: Final = 200
-"""Ports that one run keeps to itself, by a lock on a file: it binds them later."""
+"""A run reserves this many ports with a file lock, because it binds them only later."""
 
 
 def free_ports(first: int = FIRST) -> Generator[int, None, None]:
-    """Ports from ``first`` on that can be bound now; theirs alone who asked, for as long as they
-    keep the iterator. Raises OSError when there are no more."""
+    """Yield free ports from ``first`` on. The current block stays reserved until the generator is
+    closed or moves to the next. Raises OSError when no port is left."""
     for base in range(first, first + COUNT, BLOCK):
         path = Path(tempfile.gettempdir()) / f"jepsen-lite-ports-{base // BLOCK}"
         with path.open("a") as lock:

@@ -1,4 +1,4 @@
-"""A clock for programs that are not ours: Debian's libfaketime, preloaded, told by a file.
+"""Changes the clock of another program with libfaketime, which is controlled through a file.
 
 Works for what asks libc for the time (a JVM does; Go programs ask the kernel themselves). All
 clocks of the process move together, and never back: what was gained stays when the rate is right
@@ -17,9 +17,9 @@ LIBRARIES: Final = (
     Path("/usr/lib/faketime/libfaketimeMT.so.1"),
 )
 RATE_MIN: Final = 0.1
-"""Slower, and what waits now would wait long after all is over."""
+"""At a lower rate, a sleep that begins during the fault would last long after it."""
 SPARE_S: Final = 0.02
-"""Added at each change of rate, because the process began at a time known to about this."""
+"""A margin added at each change of rate, because the process's start time is not known exactly."""
 
 
 def library() -> Path | None:
@@ -28,7 +28,7 @@ def library() -> Path | None:
 
 
 class PreloadedClock:
-    """The clock of one server, over all its lives."""
+    """The clock of one server, across restarts."""
 
     def __init__(self, preloaded: Path, file: Path) -> None:
         """``file`` tells the library what to do."""
@@ -43,7 +43,7 @@ class PreloadedClock:
         }
 
     def begin(self) -> None:
-        """A new process is about to start: its clock is right."""
+        """Reset the clock to real time. Call this before starting the process."""
         self._began_s, self._offset_s, self._rate = time.monotonic(), 0.0, 1.0
         self._tell()
 

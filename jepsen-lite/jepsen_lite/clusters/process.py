@@ -1,4 +1,4 @@
-"""One server process: started, killed, frozen and thawed, with proof of each."""
+"""Starts, kills, pauses and resumes one server process."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ class ServerProcess:
     """A command that can be run again after it has ended. Leads a process group of its own."""
 
     def __init__(self, log_file: Path) -> None:
-        """``log_file`` collects what all its lives write."""
+        """``log_file`` collects the output, across restarts."""
         self.log_file = log_file
         self.starts = 0
         self.was_told_to_end = True
-        """False while it runs: an end now would be its own doing."""
+        """Whether an exit is expected. Each start resets this to False."""
         self.kept_down_by: set[object] = set()
-        """Faults that are not over: none but the last of them starts it again."""
+        """The faults that keep the process down. The last one to end restarts it."""
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
     def pid(self) -> int:
-        """Of the running process; 0 if there is none."""
+        """The process id, or 0 if the process is not running."""
         return 0 if self._process is None or self._process.poll() is not None else self._process.pid
 
     @property
@@ -46,7 +46,7 @@ class ServerProcess:
 
     @property
     def died_by_itself(self) -> bool:
-        """It has ended though nobody told it to."""
+        """Whether the process has exited unexpectedly."""
         return not self.was_told_to_end and not self.is_running
 
     def start(
@@ -71,7 +71,7 @@ class ServerProcess:
         self.was_told_to_end = False
 
     def may_end(self) -> None:
-        """From now on its end would be no surprise; a new start is watched again."""
+        """Treat an exit as expected until the next start."""
         self.was_told_to_end = True
 
     async def kill(self) -> None:
@@ -82,7 +82,7 @@ class ServerProcess:
             await self._gone(EXIT_WITHIN_S)
 
     async def terminate(self, within_s: float = EXIT_WITHIN_S) -> bool:
-        """Ask it to end; False if it had to be killed."""
+        """Send SIGTERM and wait for the exit. Returns False if the process had to be killed."""
         if not self.is_running:
             return True
         self.was_told_to_end = True
@@ -93,20 +93,19 @@ class ServerProcess:
         return False
 
     async def pause(self) -> None:
-        """Freeze it, and wait until every thread stands still, or it has ended. Raises
-        TimeoutError."""
+        """Send SIGSTOP and wait until the process is stopped or has exited. Raises TimeoutError."""
         self._signal(signal.SIGSTOP)
         async with asyncio.timeout(EXIT_WITHIN_S):
             while self.is_running and not self.is_paused:
                 await asyncio.sleep(POLL_S)
 
     def resume(self) -> None:
-        """Let it go on."""
+        """Send SIGCONT."""
         self._signal(signal.SIGCONT)
 
     @property
     def is_paused(self) -> bool:
-        """It exists and does not run, because a signal stopped it."""
+        """Whether a signal has stopped the process."""
         return self.state in _STOPPED
 
     @property

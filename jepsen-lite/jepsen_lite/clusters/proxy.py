@@ -1,10 +1,10 @@
-"""A TCP proxy that stands on one way between two names and applies the network state.
+"""A TCP proxy that applies the network state to one link.
 
-It is what a network does to TCP, in user space and without privileges: what is sent over a cut
-path waits and arrives late if the path heals soon; after GIVE_UP_S both ends see their connection
-break, as they would by their time-outs. Where the stream consists of frames (u32 big-endian length
-first), whole frames can also be lost, doubled or overtaken, on this connection or, once it has
-broken, on the next one over the same path.
+It is what a network does to TCP, in user space and without privileges: what is sent over a cut path
+waits and arrives late if the path heals soon; after GIVE_UP_S both ends see their connection break,
+as they would by their time-outs. Where the stream consists of frames (u32 big-endian length first),
+whole frames can also be lost, doubled or overtaken, on this connection or, once it has broken, on
+the next one over the same path.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
 
 def _reset(transport: asyncio.Transport) -> None:
-    """End a connection so that the other side is told that it broke."""
+    """Close a connection with a TCP reset."""
     sock = transport.get_extra_info("socket")
     if sock is not None and not transport.is_closing():
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
@@ -69,7 +69,7 @@ class _Side(asyncio.Protocol):
 
 
 class Connection:
-    """A dialler's connection, and ours to whom it dialled."""
+    """An accepted connection, paired with the proxy's own connection to the target."""
 
     def __init__(self, proxy: Proxy, ends: tuple[str, str]) -> None:
         """``ends``: (who dials, who is dialled)."""
@@ -82,12 +82,12 @@ class Connection:
         self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._is_broken = False
         self._is_orderly = False
-        """Both ends have been passed on: there is nothing to break."""
+        """Whether both directions ended normally, so that the sockets need no reset."""
         self._ends_sent = 0
         self.dialler = _Side(self, self._forward, self._backward)
 
     async def live(self) -> None:
-        """Reach the other side once the way there is open, then carry bytes until it ends."""
+        """Connect to the target once the link is not cut, and forward data until the end."""
         self._proxy.network.opened(self._ends, self.abort)
         for pipe in (self._forward, self._backward):
             pipe.path.listeners.append(self._watch)
@@ -134,7 +134,8 @@ class Connection:
         return self._forward.path.conditions.is_cut or self._backward.path.conditions.is_cut
 
     def _watch(self) -> None:
-        """The conditions may have changed: who waits for a cut path too long is told."""
+        """Start the connection's timeout when the link is cut, and cancel it when the link
+        heals."""
         if self._is_cut:
             self._passable.clear()
             if self._give_up is None:
@@ -156,7 +157,7 @@ class Connection:
             self.abort()
 
     def lost(self) -> None:
-        """One socket is gone. The other side hears of it only if the way to it is open."""
+        """Handle the loss of one socket. The other side does not notice while the link is cut."""
         self._is_broken = True
         if not self._is_cut:
             self.abort()
@@ -169,10 +170,10 @@ class Connection:
 
 
 class Proxy:
-    """Listens for those who mean to reach ``target``.
+    """Accepts connections and forwards them to ``target``.
 
-    ``dialler``: who dials here, or a function that tells it from the socket address of a
-    connection (None: refuse). ``framing`` None: the stream is not made of frames.
+    ``dialler``: who dials here, or a function that tells it from the socket address of a connection
+    (None: refuse). ``framing`` None: the stream is not made of frames.
     """
 
     def __init__(
@@ -196,7 +197,7 @@ class Proxy:
         self._connections: set[asyncio.Task[None]] = set()
 
     async def start(self, host: str, port: int) -> int:
-        """Listen there; the port (0: any). Raises OSError."""
+        """Listen and return the port, which the kernel chooses if it is 0. Raises OSError."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: _Newcomer(self), host, port)
         return int(self._server.sockets[0].getsockname()[1])
@@ -219,7 +220,7 @@ class Proxy:
         return Pipe(path, late, self._framing, self._dice, on_ended)
 
     def accept(self, transport: asyncio.Transport) -> None:
-        """Somebody has connected."""
+        """Identify the source of a new connection and start forwarding it."""
         dialler = self._dialler
         if not isinstance(dialler, str):
             name = dialler(transport.get_extra_info("peername"))

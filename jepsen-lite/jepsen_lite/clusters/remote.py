@@ -1,4 +1,4 @@
-"""A cluster that somebody else runs: traffic and judgement, no faults of ours."""
+"""A cluster that is already running. Workloads are run and checked, but no faults are injected."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STATUS_WITHIN_S: Final = 3.0
 
 
 class RemoteNode:
-    """An address."""
+    """A server of which only the address is known."""
 
     def __init__(self, number: int, address: str) -> None:
         self.name = f"n{number}"
@@ -36,8 +36,8 @@ class RemoteNode:
 
 
 class RemoteCluster(Cluster):
-    """Nodes of coord at given addresses. They keep their data, so each run has a root of its own:
-    what one left would be held against the next."""
+    """The coord servers at the given addresses. Each run has its own root znode, because data left
+    by an earlier run would look like a violation."""
 
     name = "remote"
     abilities = frozenset()

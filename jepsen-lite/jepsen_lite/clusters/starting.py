@@ -42,8 +42,8 @@ def _require_server_bug(name: str) -> None:
 
 
 def make(settings: Settings, work_dir: Path, needed: frozenset[Ability] = frozenset()) -> Cluster:
-    """``needed``: what faults will want to do; some of it has a price and is left out otherwise.
-    Raises ClusterError if there is no such cluster here."""
+    """Create the cluster that ``settings`` describes. Disk and clock shims slow the servers, so
+    they are used only if ``needed`` calls for them. Raises ClusterError."""
     count, seed, first_port = settings.nodes, settings.seed, settings.first_port
     kind = OURS.get(settings.cluster)
     if (settings.planted or settings.server or settings.observers) and kind is None:

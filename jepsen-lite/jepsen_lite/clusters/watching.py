@@ -1,4 +1,4 @@
-"""Questions to nodes of coord that no fault stands before."""
+"""Status queries to coord servers, at the addresses that bypass network faults."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from coord_client import Client, connect, digest_id
 ANSWER_WITHIN_S: Final = 1.0
 _USER: Final = ("operator", "jepsen-lite")
 OPERATOR: Final = ("digest", ":".join(_USER))
-"""What the harness proves wherever it asks."""
+"""The credentials of the harness."""
 SUPER_DIGEST: Final = digest_id(*_USER)
-"""For ``zookeeper.super_digest`` of clusters that are not reached from their own machine: there a
-super user alone changes members and reads the log."""
+"""The ``zookeeper.super_digest`` of clusters that are not reached over loopback, where only the
+superuser may change members and read the log."""
 
 
 @contextlib.asynccontextmanager
@@ -29,7 +29,7 @@ async def harness(address: str, timeout_s: float = ANSWER_WITHIN_S) -> AsyncIter
 
 
 async def status_of(address: str) -> dict[str, Any] | None:
-    """What a node says of itself; None if it does not answer in time."""
+    """A node's status, or None if it does not answer in time."""
     try:
         async with harness(address) as client:
             return await client.admin.status()
@@ -48,7 +48,7 @@ async def digest_of(address: str) -> tuple[int, str] | None:
 
 
 async def all_status(addresses: Iterable[str]) -> list[dict[str, Any] | None]:
-    """What each node says."""
+    """Query the status of all these nodes concurrently."""
     return list(await asyncio.gather(*map(status_of, addresses)))
 
 

@@ -25,13 +25,13 @@ log4j.appender.C.layout.ConversionPattern=%d %p %c %m%n
 
 
 class ZooKeeperNode(PeerNode):
-    """A server whose clock can be moved, if the machine has what that takes."""
+    """A server whose clock can be changed if libfaketime is installed."""
 
     preloaded: PreloadedClock | None = None
     _known_start = 0
-    """Of which of its lives the next field tells."""
+    """The value of ``process.starts`` when ``_ahead_ms`` was measured."""
     _ahead_ms = 0.0
-    """Its own age, compared with the machine's time, before any fault."""
+    """The server's uptime minus the host's monotonic time, before any clock fault."""
 
     async def start(self) -> None:
         environment = {}
@@ -41,7 +41,8 @@ class ZooKeeperNode(PeerNode):
         self.process.start(self.command, environment)
 
     async def clock(self, **change: float) -> dict[str, float]:
-        """Move its clocks, which go together; what they show now. Raises OSError."""
+        """Change the server's clocks, and return their readings from just before. Raises
+        OSError."""
         system_ms, age_ms = time.monotonic() * 1_000, await self._age_ms()
         if self._known_start != self.process.starts:
             self._known_start, self._ahead_ms = self.process.starts, age_ms - system_ms
@@ -56,7 +57,7 @@ class ZooKeeperNode(PeerNode):
         }
 
     async def _age_ms(self) -> float:
-        """How long it has run, as it says itself. Raises OSError."""
+        """The uptime that the server reports. Raises OSError."""
         told = await four_letter_word(self.client, b"mntr")
         for line in told.splitlines():
             name, _, value = line.partition("\t")
@@ -66,7 +67,8 @@ class ZooKeeperNode(PeerNode):
 
 
 class ZooKeeperCluster(PeerCluster):
-    """Each server's own configuration says where it dials the others: a proxy for each way."""
+    """A ZooKeeper ensemble. Each server has its own list of peers, so each link has its own
+    proxy."""
 
     name = "zookeeper"
     clients = ("kazoo",)
@@ -74,7 +76,7 @@ class ZooKeeperCluster(PeerCluster):
     def __init__(
         self, work_dir: Path, count: int, *, seed: int, first_port: int, with_clocks: bool = False
     ) -> None:
-        """``with_clocks``: their clocks can be moved, which makes every look at them slower."""
+        """``with_clocks`` enables clock faults, which makes every read of the clock slower."""
         if not JAR.exists() or shutil.which("java") is None:
             raise ClusterError("apt-get install zookeeper default-jre-headless")
         self._faketime = preloaded_clock.library() if with_clocks else None

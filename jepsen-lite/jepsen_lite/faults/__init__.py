@@ -1,5 +1,5 @@
-"""Faults: what they do, how each proves that it took effect, how each is healed.
+"""The faults, each of which can be injected, verified and healed.
 
-``fault`` is the interface and ``targets`` the words for whom it strikes; ``schedule`` makes them
-happen during a run.
+``fault`` defines the interface, ``targets`` selects the nodes, and ``schedule`` injects the faults
+during a run.
 """

@@ -18,7 +18,7 @@ BACK_WITHIN_S: Final = 45.0
 
 
 class _Again(Fault):
-    """Does one thing again and again while it lasts."""
+    """A fault that repeats one administrative action until it is stopped."""
 
     needs = frozenset({Ability.ADMIN})
     pause_s: ClassVar[float] = 0.5
@@ -45,7 +45,7 @@ class _Again(Fault):
 
     @abstractmethod
     async def once(self) -> None:
-        """Do it. Raises CoordError if that is not possible now."""
+        """Perform the action once. Raises CoordError if that is not possible now."""
 
     async def verify(self) -> str:
         if not self.done:
@@ -107,7 +107,7 @@ class Wipe(Fault):
         super().__init__(cluster, dice, word)
         self.struck: list[Any] = []
         self.lost: dict[int, str] = {}
-        """Node → the incarnation that went with its disk; empty if nobody could be asked."""
+        """Each wiped node's previous incarnation, by id; empty if it could not be read."""
 
     async def start(self) -> list[str]:
         await self.aim()
@@ -117,7 +117,7 @@ class Wipe(Fault):
         return names(self.struck)
 
     async def aim(self) -> None:
-        """Choose whom to strike, and note who they are now."""
+        """Choose the target nodes and record their current incarnations."""
         self.struck = list(await choose(self.word(), self.cluster, self.dice))
         for node in self.struck:
             self.lost[node.id] = await incarnation_of(self.cluster, node)
@@ -139,15 +139,14 @@ class Wipe(Fault):
 
 
 async def incarnation_of(cluster: Cluster, node: Any) -> str:
-    """Who this node is now, as another lists it; empty if nobody says."""
+    """The node's incarnation according to another node; empty if it cannot be read."""
     listed = await _entry_of(cluster, node)
     return listed["incarnation"] if listed else ""
 
 
 async def has_rejoined(cluster: Cluster, node: Any, lost: str) -> bool:
-    """Whether another node lists this one in its original role, as somebody else than ``lost``,
-    and it follows a leader. Until then a voter is missing: one more loss might be one too many.
-    """
+    """Whether the node has a leader, and is listed in its original role with an incarnation other
+    than ``lost``. Until then, wiping another voter could destroy the quorum."""
     listed = await _entry_of(cluster, node)
     role = "learner" if node in cluster.observers else "voter"
     if listed is None or listed["role"] != role or listed["incarnation"] == lost:
@@ -157,8 +156,8 @@ async def has_rejoined(cluster: Cluster, node: Any, lost: str) -> bool:
 
 
 async def _entry_of(cluster: Cluster, node: Any) -> dict[str, Any] | None:
-    """What some other node lists of this one; None if it lists nothing, is in the middle of a
-    change, or nobody answers."""
+    """This node's entry in another node's member list. None if it is not listed, a membership
+    change is in progress, or no node answers."""
     for other in cluster.nodes:
         if other is node:
             continue
@@ -199,7 +198,7 @@ class Membership(Wipe):
         return f"{node.name} was removed by a committed change"
 
     async def _change(self, action: str, node: Any) -> None:
-        """Until it has happened. Raises NoEffectError."""
+        """Retry a membership change until it has taken effect. Raises NoEffectError."""
         last = "no server responded"
         for _ in range(40):
             asked = self.dice.choice([n for n in self.cluster.nodes if n is not node])

@@ -37,11 +37,11 @@ class _Clock(Fault):
 
     @abstractmethod
     def change(self) -> dict[str, float]:
-        """What to tell a clock."""
+        """The arguments for a node's ``clock`` method that inject this fault."""
 
     @abstractmethod
     def is_wrong(self, before: dict[str, float], after: dict[str, float]) -> bool:
-        """Whether two looks, WATCHED_S apart, show the fault."""
+        """Whether two clock readings, WATCHED_S apart, show the fault."""
 
     async def verify(self) -> str:
         shown: list[str] = []
@@ -62,7 +62,7 @@ class _Clock(Fault):
 
     @staticmethod
     async def _tell(node: Any, change: dict[str, float]) -> dict[str, float] | None:
-        """What the clock shows then; None if the node is down or frozen."""
+        """Apply ``change`` and return the clock's readings; None if the node is down or paused."""
         try:
             shown: dict[str, float] = await node.clock(**change)
         except (OSError, TimeoutError, ValueError):
@@ -90,7 +90,7 @@ class ClockJump(_Clock):
 
     def is_wrong(self, before: dict[str, float], after: dict[str, float]) -> bool:
         del before
-        # Either way: a clock that drifts as well may have lost more than it has gained.
+        # The offset can be negative: a concurrent drift may have lost more than the jump gained.
         return abs(after["monotonic_ms"] - after["system_ms"]) >= 20
 
 

@@ -21,7 +21,7 @@ POLL_S: Final = 0.05
 
 
 class _OnDisks(Fault):
-    """Something about the disks of some nodes of the local cluster."""
+    """A fault that uses the disk shim of the target nodes."""
 
     needs = frozenset({Ability.DISK, Ability.PROCESSES})
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "all")
@@ -41,7 +41,7 @@ class _OnDisks(Fault):
 
     @abstractmethod
     def strike(self, node: Any) -> None:
-        """Make the disk of a node bad."""
+        """Inject the fault into one node's disk."""
 
     def nothing(self, what: str) -> str:
         """No call was affected. Raises NoEffectError, unless another fault had the nodes down."""
@@ -50,7 +50,7 @@ class _OnDisks(Fault):
         return "the servers were down"
 
     def hits(self) -> Counts:
-        """What the shims have done since the fault began, on all struck nodes."""
+        """The calls affected since the fault began, summed over the target nodes."""
         now = [node.disk.counts() for node in self.struck]
         grown = [
             [a - b for a, b in zip(after, before, strict=True)]
@@ -143,7 +143,7 @@ class FullDisk(_OnDisks):
 
 
 class PowerLoss(_OnDisks):
-    """Killed; of what was not synced, any part is gone; another boot."""
+    """Kills nodes, discards a random part of their unsynced writes and changes their boot id."""
 
     name = "power-loss"
     summary = "kill servers, discard some unsynced writes and change the boot id"
@@ -163,7 +163,7 @@ class PowerLoss(_OnDisks):
         return struck
 
     def strike(self, node: Any) -> None:
-        """In the last moment no sync returns: what is acknowledged now would be lost."""
+        """Block syncs just before the kill, so that a write acknowledged too early can be lost."""
         node.disk.behave(sync_delay_ms=STUCK_MS)
 
     async def verify(self) -> str:
@@ -179,7 +179,7 @@ class PowerLoss(_OnDisks):
 
 
 class Corruption(Fault):
-    """Bits flip in the files of a minority while it is down; it must stop or heal, never lie."""
+    """Flips bits in the files of a stopped minority, which must then never serve wrong data."""
 
     name = "corruption"
     summary = "flip bits in the files of a minority of servers, then wipe them"

@@ -1,4 +1,4 @@
-"""A fault: it strikes, proves that it took effect, and is healed."""
+"""The interface of a fault: it is injected, verified and healed."""
 
 from __future__ import annotations
 
@@ -13,32 +13,32 @@ if TYPE_CHECKING:
 
 
 class NoEffectError(Exception):
-    """The fault was injected and did nothing: worse than a failure, it would go unnoticed."""
+    """The fault had no observable effect, so a passing run would prove nothing about it."""
 
 
 class Fault(ABC):
-    """One kind of fault in one run; strikes again and again.
+    """One kind of fault, which a run injects repeatedly.
 
-    ``start`` and ``stop`` come in turn. ``stop`` heals, whatever ``start`` has got to, and may be
-    called twice; it never leaves anything behind.
+    ``start`` and ``stop`` alternate. ``stop`` must undo everything even if ``start`` did not
+    finish, and may be called twice.
     """
 
     name: ClassVar[str]
     summary: ClassVar[str]
     needs: ClassVar[frozenset[Ability]]
     words: ClassVar[tuple[str, ...]] = ()
-    """Targets it can be aimed at; empty: it chooses by itself."""
+    """The targets allowed in ``NAME:TARGET``; empty if the fault takes none."""
     clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
     """The client libraries that it works with."""
 
     def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        """``word``: whom it strikes; None: another of ``words`` each time."""
+        """If no target is given, each injection picks one at random."""
         self.cluster = cluster
         self.dice = dice
         self._word = word
 
     def word(self) -> str:
-        """Whom to strike this time."""
+        """The target of this injection: the given one, or else a random one."""
         return self._word or self.dice.choice(self.words)
 
     async def take_down(self, node: Node) -> None:
@@ -51,18 +51,18 @@ class Fault(ABC):
 
     @abstractmethod
     async def start(self) -> list[str]:
-        """Strike; names of what was struck."""
+        """Inject the fault, and return the names of the affected nodes or links."""
 
     @abstractmethod
     async def verify(self) -> str:
-        """How it was seen to have taken effect, asked for shortly before it is healed.
-        Raises NoEffectError."""
+        """Return evidence that the fault took effect, or raise NoEffectError. This is called
+        shortly before :meth:`stop`."""
 
     @abstractmethod
     async def stop(self) -> None:
-        """Heal."""
+        """Undo the fault."""
 
 
 def names(nodes: list[Node]) -> list[str]:
-    """What nodes are called."""
+    """The names of these nodes."""
     return [node.name for node in nodes]

@@ -1,4 +1,4 @@
-"""Too much: floods of writes, crowds of clients that come back at one moment."""
+"""Load faults: floods of writes, and many clients that reconnect at once."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ FIRST_WORKER = 10_000
 
 
 class _Crowd(Fault):
-    """Clients of its own, whose requests are recorded like all others."""
+    """A fault that opens additional clients, whose requests are recorded like all others."""
 
     needs = frozenset({Ability.PATHS})
     size: ClassVar[int]
@@ -42,7 +42,7 @@ class _Crowd(Fault):
         await self.act(store, number)
 
     async def act(self, store: Store, number: int) -> None:
-        """What each of the crowd does, until cancelled."""
+        """Run one client's load until cancelled. By default the client stays idle."""
 
     async def stop(self) -> None:
         for task in self._work:

@@ -1,4 +1,4 @@
-"""Faults of the network short of a partition: slow, lossy, confused, broken connections."""
+"""Network faults other than partitions: delay, loss, duplication, reordering and resets."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from jepsen_lite.faults.targets import choose
 
 
 class _BadConditions(Fault):
-    """Bad conditions on every way between some nodes and the others."""
+    """Degrades every peer link to and from the target nodes."""
 
     words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
     conditions: ClassVar[Conditions]
-    """What the ways are to be like."""
+    """The conditions to impose on those links."""
     counter: ClassVar[str]
-    """What a way counts of it: the name of a field of Path."""
+    """The field of Path that counts the affected messages."""
     done: ClassVar[str]
     """What happened to a message, as a participle."""
 
@@ -52,7 +52,7 @@ class _BadConditions(Fault):
 
 
 class Delay(_BadConditions):
-    """100 ± 50 ms on each way."""
+    """Delays messages by 100 ± 50 ms in each direction."""
 
     name = "delay"
     summary = "delay peer messages by 50 to 150 ms"
@@ -63,7 +63,7 @@ class Delay(_BadConditions):
 
 
 class Bandwidth(_BadConditions):
-    """A thin line."""
+    """Limits the bandwidth of peer links."""
 
     name = "bandwidth"
     summary = "limit peer links to 128 KiB/s"
@@ -85,7 +85,7 @@ class Drop(_BadConditions):
 
 
 class Loss(_BadConditions):
-    """Packets are lost: TCP hides that, and is slow."""
+    """Drops packets. TCP retransmits them, so the servers see delays."""
 
     name = "packet-loss"
     summary = "drop 20% of peer packets"
@@ -118,8 +118,8 @@ class Reorder(_BadConditions):
 
 
 class Reset(Fault):
-    """Connections break, some answers to clients with them: what was asked has happened, and
-    whoever asked does not know."""
+    """Resets connections while replies are held back, so that clients do not learn the outcome of
+    requests that took effect."""
 
     name = "reset"
     summary = "reset peer connections, and client connections that await a reply"

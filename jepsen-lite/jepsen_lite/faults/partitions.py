@@ -1,4 +1,4 @@
-"""Partitions: which ways are cut, in which direction, for how long."""
+"""Network partitions, which block links in one or both directions."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ Pair = tuple[str, str]
 
 
 def between(some: Iterable[str], others: Iterable[str]) -> set[Pair]:
-    """Both ways between two groups."""
+    """The links between two groups, in both directions."""
     right = list(others)
     return {pair for a in some for b in right for pair in ((a, b), (b, a)) if a != b}
 
 
 class _Cut(Fault):
-    """Cuts ways, and proves that nothing crossed them."""
+    """Blocks links, and verifies that no data crossed them."""
 
     needs = frozenset({Ability.PATHS})
 
@@ -37,7 +37,7 @@ class _Cut(Fault):
         return [node.name for node in self.cluster.nodes]
 
     def cut(self, pairs: set[Pair]) -> None:
-        """Cut these ways, and none that this fault has cut before."""
+        """Block exactly these links, and restore any others that this fault had blocked."""
         self.cluster.network.lay(self, dict.fromkeys(pairs, CUT))
         self._before = {pair: _counts(self.cluster.network.path(*pair)) for pair in pairs}
 
@@ -95,7 +95,7 @@ class Partition(_Cut):
         if word == "one-way":
             from_it = {(leader.name, other) for other in others}
             return from_it if self.dice.random() < 0.5 else {(b, a) for a, b in from_it}
-        # The leader is never in the middle: followers hardly speak to each other.
+        # The leader is never the bridge: a cut between followers alone would block little traffic.
         voters = [node.name for node in self.cluster.voters]
         pairs = _split(word, [leader.name, *(name for name in others if name in voters)])
         # Each observer is on the same side as one of the voters.

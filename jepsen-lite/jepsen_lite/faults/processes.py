@@ -1,4 +1,4 @@
-"""Faults of processes: killed, frozen, restarted in good order."""
+"""Process faults: kills, pauses and graceful restarts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class _OnNodes(Fault):
         self.struck: list[Node] = []
 
     async def choose(self) -> list[Node]:
-        """The nodes to strike this time."""
+        """Choose and remember the target nodes of this injection."""
         self.struck = await choose(self.word(), self.cluster, self.dice)
         return self.struck
 
@@ -75,7 +75,7 @@ class Pause(_OnNodes):
         return f"the kernel reports {', '.join(names(there))} as stopped"
 
     def _is_the_same(self, node: Node) -> bool:
-        """Not killed meanwhile by another fault, and not started again."""
+        """Whether the node still runs the process that this fault paused."""
         return node.process.is_running and node.process.starts == self._starts[node.name]
 
     async def stop(self) -> None:

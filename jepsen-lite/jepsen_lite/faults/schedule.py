@@ -1,4 +1,4 @@
-"""Makes faults happen: strike, last, prove, heal, rest, again; each kind on its own."""
+"""Runs each fault in its own loop: inject, wait, verify, heal and rest."""
 
 from __future__ import annotations
 
@@ -34,11 +34,10 @@ class Rhythm:
     lasts_s: float = 4.0
     rests_s: float = 4.0
     proof_s_max: float = 15.0
-    """How much longer a fault lasts that has shown no effect yet: on a slow machine nothing may
-    have happened so far."""
+    """The longest extension of a fault that has shown no effect yet, as on a slow machine."""
     rests_ok: int = 0
-    """No fault strikes again before so many operations have succeeded since it was healed, or
-    RECOVERY_S_MAX has passed."""
+    """A fault is not injected again until this many operations have succeeded since it was healed,
+    or RECOVERY_S_MAX has passed."""
 
 
 class Schedule:
@@ -61,10 +60,10 @@ class Schedule:
         self._on_problem = on_problem
         self._succeeded = succeeded
         self.active: dict[str, list[str]] = {}
-        """What lasts now, and whom it struck."""
+        """The targets of each active fault, by its name."""
         self.struck = 0
         self.unproven = [text for text, _ in faults]
-        """What was not seen to take effect yet."""
+        """The faults whose effect has not been verified yet."""
         self.idle = 0
         """The number of injections that met almost no successful operations."""
         self._ok_when_healed: dict[Fault, int] = {}
@@ -121,7 +120,7 @@ class Schedule:
             self.struck += 1
 
     async def _proof(self, fault: Fault) -> str:
-        """How it was seen to work. Raises NoEffectError."""
+        """Wait for evidence that the fault took effect, and return it. Raises NoEffectError."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._rhythm.proof_s_max
         while True:

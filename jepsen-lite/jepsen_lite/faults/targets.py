@@ -1,4 +1,4 @@
-"""Whom a fault strikes, in words: one, leader, minority, majority, all."""
+"""Selects the nodes for a fault's target: one, leader, minority, majority or all."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WORDS: Final = ("one", "leader", "minority", "majority", "all")
 
 
 async def choose(word: str, cluster: Cluster, dice: random.Random) -> list[Node]:
-    """Nodes that the word stands for now. A cluster without a leader has one chosen by lot.
+    """Select the nodes for a target. If there is no leader, ``leader`` selects a random voter.
 
     Only ``one`` and ``all`` include observers.
     """

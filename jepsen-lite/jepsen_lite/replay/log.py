@@ -51,8 +51,9 @@ class ModelSession:
 
 @dataclass(slots=True)
 class Answer:
-    """What one entry does. ``executed``: its effect (or refusal) is this session's for ``seq``;
-    false for repeats, gaps and entries of dead generations, which change nothing."""
+    """The result of one log entry. ``executed`` is true if the command was evaluated, even if it
+    was refused. It is false for duplicates, sequence gaps and stale generations, which change
+    nothing."""
 
     index: int
     kind: int
@@ -63,8 +64,8 @@ class Answer:
     executed: bool
     arguments: tuple[Any, ...] = ()
     epoch: int = 0
-    """How often the session's numbers had begun anew: only a gateway that numbers for its client
-    does that."""
+    """How often the session's sequence numbers have restarted. Only a gateway that assigns them for
+    its client restarts them."""
 
 
 class Model:

@@ -12,7 +12,7 @@ SYSTEM: Final = "/zookeeper"
 CONFIG: Final = "/zookeeper/config"
 QUOTA: Final = "/zookeeper/quota"
 ALWAYS: Final = ("/", SYSTEM, CONFIG, QUOTA)
-"""Nobody has created them."""
+"""The built-in znodes, which exist from the start."""
 READABLE: Final = ((1, "world", "anyone"),)
 """The ACL of CONFIG."""
 _EXTENDED_MEMBERSHIP: Final = 2
@@ -36,8 +36,8 @@ class Tree(Protocol):
 
 
 def is_refused(tree: Tree, path: str, nodes: int, size: int) -> bool:
-    """A hard limit stands against ``nodes`` more nodes with ``size`` more bytes at ``path``: what
-    is not changed may be past its limit, what is may not, in either direction."""
+    """Whether adding ``nodes`` znodes and ``size`` bytes at ``path`` violates a hard quota. A
+    quantity that changes, up or down, must end within its limit; an unchanged one need not."""
     root = _limited(tree, path)
     if root is None:
         return False
@@ -51,7 +51,7 @@ def is_refused(tree: Tree, path: str, nodes: int, size: int) -> bool:
 
 
 def charge(tree: Tree, path: str, nodes: int, size: int) -> None:
-    """The node at ``path`` came, went or holds something else."""
+    """Update the quota statistics after the znode at ``path`` was created, deleted or written."""
     if path.startswith(f"{QUOTA}/"):
         if nodes > 0 and path.endswith(f"/{_STATS}"):
             counted = path[len(QUOTA) : -len(_STATS) - 1]
@@ -65,7 +65,7 @@ def charge(tree: Tree, path: str, nodes: int, size: int) -> None:
 
 
 def _limited(tree: Tree, path: str) -> str | None:
-    """The innermost subtree with a limit that ``path`` lies in; the service's own has none."""
+    """The innermost subtree with a quota that contains ``path``. /zookeeper is exempt."""
     if not tree.nodes[QUOTA].children:
         return None
     if path == SYSTEM or path.startswith(f"{SYSTEM}/"):
@@ -102,8 +102,8 @@ def _measured(tree: Tree, root: str) -> tuple[int, int]:
 
 
 def published(payload: bytes) -> bytes:
-    """The lines of /zookeeper/config for an entry with the membership, without the last; empty if
-    a member says no address that others could dial."""
+    """The contents of /zookeeper/config for a membership entry, without the version line. Empty if
+    a member has no address that others could connect to."""
     form, count, _ = struct.unpack_from(">BHH", payload)
     at, servers, with_clients = 5, [], True
     for _ in range(count):

@@ -71,7 +71,7 @@ class _RefusedError(Exception):
 
 
 class Tree:
-    """State after the entries applied so far, but for the sessions' own."""
+    """The znodes after the entries applied so far. Session state is in ``log.Model``."""
 
     def __init__(self, *, check_acls: bool = True) -> None:
         self._permits = permits if check_acls else lambda _acl, _wanted, _who: True
@@ -90,11 +90,11 @@ class Tree:
         self._index = 0
         self._wall_ms = 0
         self._who: Identities = ()
-        """What the writer of the present entry has proven."""
+        """The authenticated identities of the current entry's writer."""
         self._undo: _Undo | None = None
 
     def begin(self, index: int) -> None:
-        """The next entry."""
+        """Start applying the entry at ``index``."""
         self._index = index
         self.changes = []
 
@@ -105,11 +105,11 @@ class Tree:
     # --- sessions -------------------------------------------------------------------------------
 
     def open_session(self, session: int) -> None:
-        """It may own nodes now."""
+        """Register a session, so that it can own ephemeral znodes."""
         self.owned[session] = {}
 
     def end_session(self, session: int) -> None:
-        """What it owns goes with it."""
+        """Delete a session's ephemeral znodes and forget the session."""
         for path in list(self.owned[session]):
             self._remove(path)
         del self.owned[session]
@@ -117,7 +117,7 @@ class Tree:
     # --- what the service keeps for itself ------------------------------------------------------
 
     def publish(self, membership: bytes) -> None:
-        """A membership was applied: it is told if it reads otherwise than before."""
+        """Write a new membership to /zookeeper/config, if its server lines differ."""
         lines, node = published(membership), self.nodes[CONFIG]
         if node.data.rpartition(b"version=")[0] != lines:
             data = lines + b"version=%x" % self._index if lines else b""
@@ -125,7 +125,7 @@ class Tree:
             self._write(CONFIG, node, data)
 
     def amend(self, path: str, data: bytes) -> None:
-        """The service's own data, which changes without a trace."""
+        """Replace a znode's data without a new version or an event."""
         if self._undo is not None:
             self._undo.keep(path)
         self.nodes[path].data = data
@@ -370,7 +370,7 @@ class Tree:
 
 
 class _Undo:
-    """What a transaction changes, as it was before."""
+    """The state needed to roll back a transaction."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -378,23 +378,23 @@ class _Undo:
         self._owned = {session: dict(paths) for session, paths in tree.owned.items()}
 
     def remember(self, path: str) -> None:
-        """An operation is about to change this path and its parent."""
+        """Save a znode and its parent before an operation changes them."""
         for changed in (path, parent_path(path)):
             if changed not in self._nodes:
                 node = self._tree.nodes.get(changed)
                 self._nodes[changed] = None if node is None else replace(node)
 
     def keep(self, path: str) -> None:
-        """The service is about to change this node by itself."""
+        """Save a znode before quota accounting changes it."""
         if path not in self._nodes:
             self._nodes[path] = replace(self._tree.nodes[path])
 
     def created(self, path: str) -> None:
-        """A node was created, under a name that may not be the one asked for."""
+        """Record a created znode under its final path, which may have a sequence number."""
         self._nodes.setdefault(path, None)
 
     def restore(self) -> None:
-        """Nothing of it has happened."""
+        """Roll the transaction back."""
         for path, node in self._nodes.items():
             if node is None:
                 self._tree.nodes.pop(path, None)

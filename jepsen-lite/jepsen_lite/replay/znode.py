@@ -69,11 +69,11 @@ class ModelChange(NamedTuple):
     prev_stat: bytes | None
     prev_data: bytes | None
     hidden: bool
-    """The node's ACL keeps it from those who have proven nothing."""
+    """Whether the znode's ACL denies reads to anonymous clients."""
 
 
 Identities = tuple[tuple[str, str], ...]
-"""(scheme, id) of what a caller has proven."""
+"""A caller's authenticated identities, as (scheme, id)."""
 
 
 def permits(acl: Any, wanted: int, who: Identities) -> bool:

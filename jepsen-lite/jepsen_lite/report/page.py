@@ -1,4 +1,4 @@
-"""The page: what was concluded, and everything that helps to see why."""
+"""Renders the HTML report: the verdict and the evidence for it."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _document(title: str, body: str, data: dict[str, Any]) -> str:
 
 
 def _table(heads: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
-    """Cells are HTML."""
+    """Render a table. Headings are escaped here, but cells must already be HTML."""
     head = "".join(f"<th>{escape(name)}</th>" for name in heads)
     body = "".join("<tr>" + "".join(f"<td>{cell}</td>" for cell in row) + "</tr>" for row in rows)
     return (

@@ -42,7 +42,7 @@ class Bucket(NamedTuple):
 
 
 class Stats:
-    """Everything counted once."""
+    """The statistics of one history."""
 
     def __init__(self, history: History) -> None:
         self.ops = history.ops
@@ -56,7 +56,7 @@ class Stats:
         self.longest_gap_s = self._gap(0.0, self.length_s)
 
     def seconds(self, time_ns: int) -> float:
-        """Since the beginning."""
+        """Convert a timestamp to seconds since the start of the history."""
         return (time_ns - self.start_ns) / NS_PER_S
 
     def _span(self, fault: Fault) -> Span:
@@ -92,7 +92,8 @@ class Stats:
         return dict(sorted(found.items()))
 
     def errors(self) -> list[tuple[str, int]]:
-        """Errors and how often, most frequent first; those that differ in numbers are one."""
+        """The most frequent errors with their counts. Errors that differ only in numbers are
+        merged."""
         told = (_NUMBER.sub("…", op.error) for op in self.ops if op.error)
         return Counter(told).most_common(ERRORS_SHOWN)
 
@@ -136,7 +137,7 @@ class Stats:
 
 
 def _was_asked(op: Op) -> bool:
-    """It succeeded, and somebody waited for it: a note of what happened takes no time."""
+    """Whether the operation succeeded and has a latency. Recorded events have no duration."""
     return op.is_ok and op.complete_ns > op.invoke_ns
 
 
@@ -146,5 +147,5 @@ def _ordered(processes: set[int | str]) -> list[int | str]:
 
 
 def _quantile(took: list[float], share: float) -> float | None:
-    """Of sorted values; None without any."""
+    """A quantile of sorted values, or None if there are none."""
     return took[min(len(took) - 1, int(share * len(took)))] if took else None

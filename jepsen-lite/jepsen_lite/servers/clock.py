@@ -1,4 +1,4 @@
-"""A clock that jumps, drifts and stands still when told to."""
+"""A clock that faults can advance, speed up, slow down and stop."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class MovableClock:
                 self._wall_offset_ms = wall_ms
 
     def describe(self) -> dict[str, float]:
-        """What it shows beside what the machine says, in milliseconds."""
+        """The readings of this clock and the system's in milliseconds, and the current rate."""
         return {
             "monotonic_ms": self.monotonic_ms(),
             "system_ms": self._system.monotonic_ms(),

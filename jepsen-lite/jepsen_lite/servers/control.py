@@ -1,4 +1,4 @@
-"""How a running node is told to move its clock: JSON lines on a Unix socket.
+"""Controls the clock of a running node through JSON lines on a Unix socket.
 
 ``{"rate": 0.5}``, ``{"forward_ms": 5000}``, ``{"wall_ms": -3600000}`` or ``{}``; each is answered
 by what the clock shows now. Served by a thread of its own, so that it works while the loop hangs.

@@ -1,6 +1,6 @@
 /* A disk that is slow, fails, is full, or forgets what was not synced. Preloaded:
  *
- *   JEPSEN_LITE_DISK_ROOT     what happens to files below this directory is up to us
+ *   JEPSEN_LITE_DISK_ROOT     faults apply to the files below this directory
  *   JEPSEN_LITE_DISK_CONTROL  a file of one `struct control`, mapped; written by the harness
  *   JEPSEN_LITE_DISK_UNDO     a directory for what must be put back after a power loss
  *   JEPSEN_LITE_BOOT_ID       a file that is read in place of the kernel's boot id
@@ -184,7 +184,7 @@ int fsync(int fd) { return sync_file(fd, SYS_fsync); }
 
 int fdatasync(int fd) { return sync_file(fd, SYS_fdatasync); }
 
-/* 0: the write may be made. */
+/* Returns 0 if the write may proceed. */
 static int before_write(int fd, off_t offset, size_t bytes) {
     struct stat found;
     int is_data = 0;

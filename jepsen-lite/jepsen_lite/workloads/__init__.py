@@ -1,4 +1,4 @@
-"""Workloads by name. Each file says what it prepares, what a process does, who judges it."""
+"""The workloads by name."""
 
 from __future__ import annotations
 

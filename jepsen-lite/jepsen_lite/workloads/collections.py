@@ -15,12 +15,12 @@ from jepsen_lite.workloads.keys import Keys
 from jepsen_lite.workloads.workload import ROOT, Worker, Workload
 
 RACES_MAX = 10
-"""Attempts of an operation that others get ahead of; each that lost had no effect."""
+"""The maximum number of attempts at a compare-and-set. One that conflicts has no effect."""
 READS_AT_ONCE = 64
 
 
 class _Below(Workload):
-    """A parent znode for some keys."""
+    """A workload whose keys are the children of one znode."""
 
     active: ClassVar[int] = 3
     uses: ClassVar[int] = 300
@@ -40,7 +40,7 @@ class _Below(Workload):
         return f"{self.base_path}/{key}"
 
     async def key_for(self, worker: Worker, data: bytes = b"") -> int:
-        """A key whose node is there. Raises StoreError."""
+        """Choose a key, and create its znode if necessary. Raises StoreError."""
         key = self.keys.choose(worker.dice)
         await self.keys.make(worker.store, key, self.path(key), data)
         return key
@@ -78,7 +78,7 @@ class Set(_Below):
 
 
 class Counter(_Below):
-    """Increments by version: none lost, none twice."""
+    """Increments counters with compare-and-set. Each increment must apply exactly once."""
 
     name = "counter"
     model = "counter"

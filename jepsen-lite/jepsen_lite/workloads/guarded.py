@@ -1,9 +1,8 @@
-"""A resource outside the service, guarded by a lock's tokens: what fencing is for.
+"""Tests fencing with a resource outside the service that checks a lock's tokens.
 
-A holder reads a number, thinks, and writes it back plus one. Some holders lose their session while
-they think and write all the same, as a process does that was frozen. The resource refuses whoever
-comes with a smaller token than it has seen; then no increment is lost, if tokens are what they
-should be.
+A holder reads a number, waits, and writes it back plus one. Some holders lose their session while
+they wait and still write, as a paused process would. The resource refuses any token smaller than
+one it has seen, so no increment is lost if the tokens are correct.
 """
 
 from __future__ import annotations
@@ -22,10 +21,10 @@ from jepsen_lite.workloads.workload import ROOT, Worker, Workload
 
 WAIT_S: Final = 8.0
 AWAY_S: Final = 0.1
-"""To the resource, at most."""
+"""The maximum simulated latency of a request to the resource."""
 GONE: Final = 0.15
 GONE_TIMEOUTS: Final = (1.0, 2.5)
-"""How long such a holder thinks, in session time-outs: another has the lock by then."""
+"""How long a disconnected holder stalls, in session timeouts, so that another can take the lock."""
 
 
 @dataclass(slots=True)
@@ -36,14 +35,14 @@ class Resource:
     token: int = 0
 
     def read(self, token: int) -> int | None:
-        """None: refused."""
+        """Return the number, or None if the token is stale."""
         if token < self.token:
             return None
         self.token = token
         return self.number
 
     def write(self, token: int, number: int) -> bool:
-        """Whether it was accepted."""
+        """Store the number unless the token is stale. Returns whether it was stored."""
         if token < self.token:
             return False
         self.token, self.number = token, number
@@ -51,7 +50,7 @@ class Resource:
 
 
 class Guarded(Workload):
-    """Increments under a lock; a holder is asked whether it believes to hold, and writes anyway."""
+    """Increments under a lock. A holder writes even if it knows that it has lost the lock."""
 
     name = "guarded"
     model = "lock"
@@ -85,7 +84,7 @@ class Guarded(Workload):
     async def _increment(
         self, worker: Worker, lock: int, store: Any, *, is_lost: bool = False
     ) -> None:
-        """Acquire, read, think, write, release. ``is_lost``: the session ends meanwhile."""
+        """Acquire, read, wait, write, release. ``is_lost``: the session ends meanwhile."""
         assert isinstance(store, NativeStore)
         held: list[Hold] = []
         op = await worker.perform(

@@ -20,7 +20,7 @@ RESOURCES: Final = f"{ROOT}/resources"
 
 
 class _Holds(Workload):
-    """Acquire, write, release; and try to write with tokens of the past."""
+    """Acquires, writes and releases, and sometimes tries a write with a stale token."""
 
     clients = ("native",)
     locks: ClassVar[int] = 3
@@ -30,7 +30,7 @@ class _Holds(Workload):
         self._base_path = f"{ROOT}/{self.name}"
 
     def meta(self) -> dict[str, Json]:
-        # The resource lives in the service: a guard holds only for the grant of the moment.
+        # The resource is a znode, so its guard accepts only the current holder's token.
         return {"guard": "current"}
 
     async def prepare(self, store: Store) -> None:

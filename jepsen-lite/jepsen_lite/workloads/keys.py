@@ -34,7 +34,7 @@ class Keys:
         return range(self._next)
 
     async def make(self, store: Store, key: int, path: str, data: bytes = b"") -> None:
-        """See to it that the node of a key is there. Raises StoreError."""
+        """Create a key's znode unless it exists. Raises StoreError."""
         if key not in self._made:
             await store.ensure(path, data)
             self._made.add(key)

@@ -1,6 +1,6 @@
-"""The membership, read by clients from the service's own node while an operator changes it.
+"""Clients read the membership from /zookeeper/config while an operator changes it.
 
-Who was removed is no member with its old data: its disk is emptied before it is added again.
+A removed server cannot rejoin with its old data, so it is wiped before it is added again.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ LOOK_EVERY_S: Final = 0.05
 CHANGES: Final = 0
 """Which worker is the operator."""
 VOTERS_MIN: Final = 2
-"""The operator removes nobody if fewer would stay."""
+"""No server is removed if fewer voters than this would remain."""
 MENDS: Final = 0.5
-"""Share of the operator's steps in which it brings back whoever is missing."""
+"""The share of the operator's steps that restore a missing voter, if there is one."""
 REMOVES: Final = 0.1
-"""Share of these in which it removes somebody, if nobody is."""
+"""The probability that such a step removes a voter if none is missing."""
 
 
 class Membership(Workload):
@@ -43,10 +43,10 @@ class Membership(Workload):
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
         self._emptied: set[int] = set()
-        """Nodes that nobody can have added since their disk was emptied."""
+        """The nodes that were wiped and have certainly not been added since."""
 
     async def prepare(self, store: Store) -> None:
-        """The service has made everything."""
+        """Do nothing, because /zookeeper/config always exists."""
 
     async def step(self, worker: Worker) -> None:
         is_operator = worker.process % worker.workers == CHANGES
@@ -59,21 +59,21 @@ class Membership(Workload):
         await worker.perform("read", None, None, lambda: _read(worker.store))
 
     async def leave(self, worker: Worker) -> None:
-        """All nodes are voters again, so that they can be compared."""
+        """Make every node a voter again, so that the replicas can be compared."""
         if worker.process % worker.workers != CHANGES:
             return
         while await self._mend(worker):
             await asyncio.sleep(LOOK_EVERY_S)
 
     async def _change(self, worker: Worker) -> None:
-        """Mend what is missing; if nothing is, remove somebody."""
+        """Restore a missing voter, or occasionally remove one if none is missing."""
         if await self._mend(worker) or self.nodes <= VOTERS_MIN:
             return
         if worker.dice.random() < REMOVES:
             await self._ask(worker, "remove", worker.dice.randint(1, self.nodes))
 
     async def _mend(self, worker: Worker) -> bool:
-        """One step to where every node votes; whether any was left to do."""
+        """Add or promote one node that is not a voter. Returns False if all are voters."""
         roles = (await _read(worker.store)).result["members"]
         for node in range(1, self.nodes + 1):
             if str(node) not in roles:
@@ -109,7 +109,7 @@ async def _read(store: Store) -> Answer:
 
 
 def members_of(data: bytes) -> dict[str, Json]:
-    """``server.ID=host:port:port:role;…`` by line as {id: role}; other lines say other things."""
+    """Parse the ``server.ID=host:port:port:role;…`` lines into {id: role}, ignoring others."""
     members: dict[str, Json] = {}
     for line in data.decode().splitlines():
         name, _, rest = line.partition("=")

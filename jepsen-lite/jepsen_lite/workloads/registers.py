@@ -17,7 +17,7 @@ OPERATIONS_PER_KEY: Final = 200
 """A search over one key's history stays cheap; then the next key takes its place."""
 SMALL_VALUES: Final = 5
 READERS: Final = 3
-"""Every worker of so many only reads."""
+"""One in this many workers only reads."""
 
 
 class _Keys(Workload):
@@ -40,7 +40,7 @@ def _path(key: int) -> str:
 
 
 async def _put(store: Store, key: int, data: bytes) -> Answer:
-    """Write whatever is there; the first write of a key creates it."""
+    """Write unconditionally, creating the znode if it does not exist."""
     try:
         written = await store.set(_path(key), data)
     except NoNodeError:
@@ -60,8 +60,8 @@ async def _read(store: Store, key: int) -> Answer:
 
 
 class Register(_Keys):
-    """Reads and writes of unique values. Some workers only read: at a node that is cut off a write
-    waits, and whoever waits sees nothing that is stale."""
+    """Reads and writes of unique values. Some workers only read, because a write blocks on a
+    partitioned node, and a blocked worker cannot observe stale reads."""
 
     name = "register"
     model = "register"
@@ -78,7 +78,7 @@ class Register(_Keys):
 
 
 class CasRegister(_Keys):
-    """Reads, writes and compare-and-set of few values: any order must be searched for."""
+    """Reads, writes and compare-and-set. Values repeat, so the checker must search for an order."""
 
     name = "cas-register"
     model = "cas-register"
@@ -98,8 +98,8 @@ class CasRegister(_Keys):
 
     @staticmethod
     async def _cas(store: Store, key: int, old: int, new: int) -> Answer:
-        """Compare in a read, set by the version that was read: atomic, because a version names
-        one state of the node. Only if that version is gone nothing has been learnt."""
+        """Read and compare the value, then write on condition that the version is unchanged. A
+        version conflict says nothing about the value, so it raises instead of returning False."""
         try:
             node = await store.get(_path(key))
         except NoNodeError:

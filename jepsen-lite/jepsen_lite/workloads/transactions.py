@@ -22,7 +22,7 @@ OPENING_BALANCE: Final = 100
 
 
 class _Optimistic(Workload):
-    """What was read is still so when the transaction commits: strictly serializable."""
+    """Transactions that commit only if their reads are still current: strictly serializable."""
 
     def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(dice, nodes=nodes, workers=workers)
@@ -38,7 +38,7 @@ class _Optimistic(Workload):
 
     @staticmethod
     async def retried(attempt: Callable[[], Awaitable[Answer]]) -> Answer:
-        """Begin again when others were faster: the attempt had no effect."""
+        """Retry ``attempt`` after a conflict, which is safe because it had no effect."""
         for _ in range(RACES_MAX - 1):
             try:
                 return await attempt()
@@ -47,7 +47,7 @@ class _Optimistic(Workload):
         return await attempt()
 
     async def read_all(self, store: Store, keys: list[int]) -> dict[int, Value]:
-        """Each node as it is at some time; the commit finds out whether they fit together."""
+        """Read the znodes separately. The commit's version checks detect an inconsistent view."""
         nodes = await asyncio.gather(*(store.get(self.path(key)) for key in keys))
         return dict(zip(keys, nodes, strict=True))
 

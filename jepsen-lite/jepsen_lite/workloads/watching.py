@@ -1,4 +1,4 @@
-"""Watches: what streams tell, against what writers did."""
+"""Records writes and the events of watch streams, so that the checker can compare them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Watch(Workload):
             await self._write(worker)
 
     async def leave(self, worker: Worker) -> None:
-        """What is owed comes before the answer of a last read."""
+        """Read once more and close the stream. All outstanding events must precede that reply."""
         if worker.memory.get("stream") is not None:
             await self._read(worker)
             worker.memory["stream"].close()
@@ -102,7 +102,7 @@ class Watch(Workload):
         self._note_watch(worker, begun_ns, listing.revision)
 
     def _note_watch(self, worker: Worker, begun_ns: int, revision: int) -> None:
-        """A watch is open and tells what comes after ``revision``."""
+        """Record a new watch that delivers the changes after ``revision``."""
         worker.memory["watch"] = watch = next(self._ids)
         value = {"watch": watch, "mode": "recursive"}
         self._note(worker, "watch", BASE_PATH, value, begun_ns, revision, revision)
@@ -128,7 +128,7 @@ class Watch(Workload):
             self._heard(worker, batch)
 
     def _heard(self, worker: Worker, batch: WatchBatch) -> None:
-        if batch.listing is not None:  # too much was missed: a new beginning
+        if batch.listing is not None:  # The stream fell behind and restarted from a listing.
             self._note_watch(worker, now_ns(), batch.revision)
             return
         changes = [

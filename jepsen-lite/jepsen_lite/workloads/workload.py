@@ -1,4 +1,4 @@
-"""What a workload is: what it prepares, what each process does next, who judges it."""
+"""The interface of a workload, and the workers that run it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ ROOT: Final = "/jepsen"
 class Worker:
     """One client process of a workload, and what it may use.
 
-    After an operation in doubt its ``process`` number changes: the old one may still be at it.
+    Its ``process`` number changes after an operation with an unknown outcome, because that
+    operation may still be running and a process runs only one at a time.
     """
 
     process: int
@@ -33,7 +34,7 @@ class Worker:
     recorder: Recorder
     workers: int
     open_store: Callable[[], Awaitable[Store]]
-    """A further client, of the same kind; who asks for it closes it."""
+    """Opens another client of the same kind, which the caller must close."""
     memory: dict[str, Json] = field(default_factory=dict)
     """Whatever the workload wants to keep for this worker."""
 
@@ -61,7 +62,7 @@ class Workload(ABC):
     clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
     """Kinds of client it can use."""
     ok_min: ClassVar[int] = 50
-    """Fewer successful operations prove nothing."""
+    """A run with fewer successful operations is inconclusive."""
     local_ops: ClassVar[frozenset[str]] = frozenset({"claim", "expired", "gone"})
     """Operations that keep succeeding while the cluster is down."""
     summary: ClassVar[str]
@@ -69,7 +70,7 @@ class Workload(ABC):
     takeover_s: ClassVar[float] = 0.0
     """The takeover period of the workers' native clients, or 0 for none."""
     needs: ClassVar[frozenset[Ability]] = frozenset()
-    """What it does to the cluster besides using it."""
+    """The abilities that the cluster must have for this workload."""
     cluster: Cluster
     """Set by the run. It can do what ``needs`` names."""
 
@@ -84,11 +85,11 @@ class Workload(ABC):
 
     @abstractmethod
     async def prepare(self, store: Store) -> None:
-        """Make what must be there before the first operation."""
+        """Create the znodes that must exist before the first operation."""
 
     @abstractmethod
     async def step(self, worker: Worker) -> None:
-        """Do one thing with one worker."""
+        """Perform one worker's next step, which may consist of several operations."""
 
     async def finish(self, worker: Worker) -> None:  # noqa: B027 - not every workload has any
         """Final reads, once everything is healed and the workers have stopped."""
