@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from jepsen_lite import arguments, history_file, initial_value
-from jepsen_lite.checkers import CHECKERS, MODELS, judge, names_for, validate
+from jepsen_lite.checkers import CHECKERS, MODELS, names_for, run_checkers, validate
 from jepsen_lite.conversion import READERS
 from jepsen_lite.explanation import Explanation, explain
 from jepsen_lite.history import History, Json, Outcome
@@ -75,7 +75,7 @@ def read(path: Path, form: str) -> History:
         return READERS[form](lines)
 
 
-def judged(history: History, names: list[str] | None, ok_min: int) -> list[Judgement]:
+def check_history(history: History, names: list[str] | None, ok_min: int) -> list[Judgement]:
     """Run the checkers ``names``, or the model's. Raises HistoryError for a malformed history."""
     if history.model not in MODELS:
         known = ", ".join(sorted(MODELS))
@@ -85,7 +85,7 @@ def judged(history: History, names: list[str] | None, ok_min: int) -> list[Judge
     chosen = names or names_for(history)
     for name in chosen:
         validate(history, name)
-    judgements = judge(history, chosen)
+    judgements = run_checkers(history, chosen)
     counted = Judgement("enough")
     done = sum(op.is_ok for op in history.ops)
     if set(chosen) == {"order"}:
@@ -102,7 +102,7 @@ def judged(history: History, names: list[str] | None, ok_min: int) -> list[Judge
 
 def run(options: argparse.Namespace) -> int:
     """Run the command and return its exit code."""
-    check = partial(judged, names=options.checker, ok_min=options.min_ok)
+    check = partial(check_history, names=options.checker, ok_min=options.min_ok)
     try:
         history = read(options.file, options.format)
         history.model = options.model or history.model
@@ -127,7 +127,7 @@ def run(options: argparse.Namespace) -> int:
         }
         sys.stdout.write(json.dumps(record) + "\n")
     else:
-        sys.stdout.write(told(verdict, judgements, explanation))
+        sys.stdout.write(format_verdict(verdict, judgements, explanation))
         if initial:
             sys.stdout.write(
                 f"The history is valid if every register starts at {initial}."
@@ -136,7 +136,9 @@ def run(options: argparse.Namespace) -> int:
     return verdict.exit_code
 
 
-def told(verdict: Verdict, judgements: list[Judgement], explanation: Explanation | None) -> str:
+def format_verdict(
+    verdict: Verdict, judgements: list[Judgement], explanation: Explanation | None
+) -> str:
     """Format the verdict and each checker's result for a terminal."""
     lines = [verdict.value.upper()]
     if explanation:

@@ -122,11 +122,11 @@ def _execute(kind: type[Run], settings: Settings, *, as_json: bool) -> int:
     finally:
         progress.end()
     report.write(result.directory)
-    say(json.dumps(result.to_json()) if as_json else _told(result))
+    say(json.dumps(result.to_json()) if as_json else _format_result(result))
     return result.verdict.exit_code
 
 
-def _told(result: Result) -> str:
+def _format_result(result: Result) -> str:
     lines = app_summary.lines(result) if result.settings.app else _workload_summary(result)
     lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
     return "\n".join(map(escaped, lines))
@@ -159,7 +159,7 @@ def _workload_summary(result: Result) -> list[str]:
 
 def _list(options: argparse.Namespace) -> int:
     workloads = {name: kind.summary for name, kind in WORKLOADS.items()}
-    faults = {name: (kind.summary, kind.words) for name, kind in FAULTS.items()}
+    faults = {name: (kind.summary, kind.targets) for name, kind in FAULTS.items()}
     faults |= {name: (kind.summary, app_faults.TARGETS) for name, kind in app_faults.KINDS.items()}
     if options.json:
         say(
@@ -177,11 +177,11 @@ def _list(options: argparse.Namespace) -> int:
     for name, summary in workloads.items():
         say(f"  {name:18} {summary}")
     say("\nFaults (--faults NAME[:TARGET],…)")
-    for name, (summary, words) in faults.items():
-        say(f"  {name:18} {summary}" + (f" [{', '.join(words)}]" if words else ""))
+    for name, (summary, targets) in faults.items():
+        say(f"  {name:18} {summary}" + (f" [{', '.join(targets)}]" if targets else ""))
     say("\nScenarios (run NAME)")
-    for name, (workload, struck) in SCENARIOS.items():
-        say(f"  {name:22} {workload} × {' + '.join(struck)}")
+    for name, (workload, fault_names) in SCENARIOS.items():
+        say(f"  {name:22} {workload} × {' + '.join(fault_names)}")
     say(f"\nClusters (--cluster): {', '.join(CLUSTERS)}")
     return 0
 
@@ -223,7 +223,7 @@ def _matrix(options: argparse.Namespace) -> int:
     def tell(cell: Cell, row: dict[str, Any]) -> None:
         ended.append(cell)
         board.clear()
-        say(json.dumps(row) if options.json else escaped(_told_row(cell, row)))
+        say(json.dumps(row) if options.json else escaped(_format_row(cell, row)))
 
     try:
         matrix.go(
@@ -241,7 +241,7 @@ def _matrix(options: argparse.Namespace) -> int:
     return 0
 
 
-def _told_row(cell: Cell, row: dict[str, Any]) -> str:
+def _format_row(cell: Cell, row: dict[str, Any]) -> str:
     why = f"  {row['why'][0]}" if row["why"] else ""
     gap_s = row.get("longest_gap_s", 0)
     return f"{row['verdict']:8} {cell.name}: {row.get('ok', 0):,} ok, gap {gap_s} s{why}"

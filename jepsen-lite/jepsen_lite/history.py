@@ -79,8 +79,8 @@ class Op:
     def __str__(self) -> str:
         what = self.f if self.key is None else f"{self.f} {self.key}"
         value = "" if self.value is None else f" {self.value!r:.60}"
-        told = f" -> {self.result!r:.60}" if self.is_ok and self.result is not None else ""
-        return f"#{self.id} ({self.process}: {what}{value}{told}, {self.outcome.value})"
+        result = f" -> {self.result!r:.60}" if self.is_ok and self.result is not None else ""
+        return f"#{self.id} ({self.process}: {what}{value}{result}, {self.outcome.value})"
 
 
 @dataclass(slots=True)

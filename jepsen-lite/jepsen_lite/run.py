@@ -311,14 +311,14 @@ class Run:
         if self.schedule.was_mostly_idle:
             seen.cannot_say(
                 f"almost no operations succeeded before or during {self.schedule.idle} of the"
-                f" {self.schedule.struck} faults; give the cluster time to recover with a longer"
-                " --rests, or wait for it with --ok"
+                f" {self.schedule.injections} faults; give the cluster time to recover with a"
+                " longer --rests, or wait for it with --ok"
             )
         seen.figures |= {
             "ok": counts.ok,
             "fail": counts.fail,
             "info": counts.info,
-            "strikes": self.schedule.struck,
+            "strikes": self.schedule.injections,
             "longest_gap_s": round(counts.longest_gap_ns / 1e9, 3),
         }
         self.figures |= seen.figures
@@ -348,7 +348,7 @@ def require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) 
 def check_file(path: Path, own: Judgement) -> tuple[list[Judgement], Explanation | None]:
     """Check a run's saved history. ``own`` is what the run itself has found."""
     history = history_file.read(path)
-    judgements = [own, *checkers.judge(history, checkers.names_for(history))]
+    judgements = [own, *checkers.run_checkers(history, checkers.names_for(history))]
     return judgements, explain(history, [judgement.to_json() for judgement in judgements])
 
 

@@ -72,10 +72,10 @@ class Settings:
     def command(self) -> str:
         """The command line that repeats this run."""
         subject = ["--app", self.app] if self.app else ["--workload", self.workload]
-        words = ["jepsen-lite", "run", *subject]
+        argv = ["jepsen-lite", "run", *subject]
         defaults = Settings(self.workload)
         if self.faults:
-            words += ["--faults", ",".join(self.faults)]
+            argv += ["--faults", ",".join(self.faults)]
         for name in (
             "copies",
             "cluster",
@@ -97,17 +97,17 @@ class Settings:
         ):
             value = getattr(self, name)
             if value != getattr(defaults, name):
-                words += [
+                argv += [
                     f"--{name.replace('_', '-')}",
                     f"{value:g}" if isinstance(value, float) else str(value),
                 ]
         if self.tls:
-            words.append("--tls")
-        words += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
+            argv.append("--tls")
+        argv += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
         for name in ("lasts", "rests", "session_timeout", "request_timeout", "app_timeout"):
             value = getattr(self, f"{name}_s")
             if value != getattr(defaults, f"{name}_s"):
-                words += [f"--{name.replace('_', '-')}", f"{value:g}"]
+                argv += [f"--{name.replace('_', '-')}", f"{value:g}"]
         for key, value in self.server.items():
-            words += ["--set", f"{key}={value}"]
-        return shlex.join(words)
+            argv += ["--set", f"{key}={value}"]
+        return shlex.join(argv)

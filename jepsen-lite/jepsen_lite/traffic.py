@@ -78,7 +78,7 @@ class Traffic:
 
     async def _work(self, worker: Worker) -> None:
         loop = asyncio.get_running_loop()
-        due = loop.time() + worker.dice.random() * self._interval_s
+        due = loop.time() + worker.rng.random() * self._interval_s
         while not self._stopping.is_set():
             pause_s = due - loop.time()
             # A worker that falls behind catches up on at most one second of missed steps.

@@ -38,7 +38,7 @@ class DisagreementError(AssertionError):
     """The checker is wrong; the message holds the history."""
 
 
-def _told(name: str, seed: int, history: History, what: str) -> DisagreementError:
+def _disagreement(name: str, seed: int, history: History, what: str) -> DisagreementError:
     lines = "\n".join(history_file.op_line(op) for op in history.ops)
     return DisagreementError(f"{name}, seed {seed}: {what}\n{lines}")
 
@@ -52,11 +52,13 @@ def compare(name: str, seed: int, tally: Tally) -> None:
     tally.legal += legal
     tally.illegal += not legal
     if legal and judgement.verdict is Verdict.INVALID:
-        raise _told(name, seed, history, f"is legal, accused: {judgement.findings[0].sentence}")
+        raise _disagreement(
+            name, seed, history, f"is legal, accused: {judgement.findings[0].sentence}"
+        )
     if not legal and judgement.verdict is not Verdict.INVALID:
         tally.missed += 1
         if subject.is_exact:
-            raise _told(name, seed, history, "is illegal, not found")
+            raise _disagreement(name, seed, history, "is illegal, not found")
 
 
 def spare_honest(name: str, seed: int) -> None:
@@ -66,7 +68,7 @@ def spare_honest(name: str, seed: int) -> None:
     history = draw(subject, Random(f"honest/{name}/{seed}"), size, honest=True)
     judgement = CHECKERS[subject.checker].check(history)
     if judgement.verdict is Verdict.INVALID:
-        raise _told(name, seed, history, f"is honest: {judgement.findings[0].sentence}")
+        raise _disagreement(name, seed, history, f"is honest: {judgement.findings[0].sentence}")
 
 
 def main() -> int:

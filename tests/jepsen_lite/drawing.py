@@ -49,11 +49,11 @@ def draw(subject: Subject, random: Random, operations: int, *, honest: bool = Fa
         f, key, value = subject.ask(random, number)
         ops.append((point, Op(f"p{number}", f, key, value, begin, end, Outcome.OK)))
     for _, op in sorted(ops, key=lambda pair: pair[0]):
-        dice = random.random()
-        if dice < FAILED:
+        rng = random.random()
+        if rng < FAILED:
             op.outcome = Outcome.FAIL
             continue
-        if dice < FAILED + subject.unanswered:
+        if rng < FAILED + subject.unanswered:
             op.outcome, op.complete_ns = Outcome.INFO, NEVER
             if random.random() < 0.5:
                 continue

@@ -147,7 +147,7 @@ def _reasons(result: dict[str, Any]) -> list[str]:
     ]
 
 
-def _told(row: dict[str, Any]) -> str:
+def _format_row(row: dict[str, Any]) -> str:
     first = row["found"][0] if row["found"] else "nothing"
     return (
         f"{row['bug']}: {row['verdict']} in run {row['runs']} ({first});"
@@ -177,7 +177,7 @@ def main() -> int:
         is_good &= row["verdict"] == "invalid" and row["sound"] == "valid"
         with options.ledger.open("a", encoding="utf-8") as ledger:
             ledger.write(json.dumps(row) + "\n")
-        sys.stdout.write(_told(row) + "\n")
+        sys.stdout.write(_format_row(row) + "\n")
         sys.stdout.flush()
     return 0 if is_good else 1
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_lite import cli, history_file
-from jepsen_lite.checkers import CHECKERS, MODELS, judge
+from jepsen_lite.checkers import CHECKERS, MODELS, run_checkers
 from jepsen_lite.checking import read
 from jepsen_lite.conversion import from_knossos, from_porcupine
 from jepsen_lite.history import Call, History, Op, Outcome
@@ -91,7 +91,7 @@ def test_unknown_operation_is_refused(tmp_path, capsys, model):
     for command in ("check", "report"):
         assert cli.main([command, _file(tmp_path, history)]) == 2
         assert f"line 2: model {model} has no operation 'swap'" in capsys.readouterr().err
-    assert {each.verdict.value for each in judge(history, MODELS[model])} == {"unknown"}
+    assert {each.verdict.value for each in run_checkers(history, MODELS[model])} == {"unknown"}
 
 
 @pytest.mark.parametrize(

@@ -41,7 +41,7 @@ def _history(ops=STALE, faults=(KILL,)):
 
 
 def _explained(history, *more):
-    judgements = [*more, *checking.judged(history, None, 1)]
+    judgements = [*more, *checking.check_history(history, None, 1)]
     return explain(history, [judgement.to_json() for judgement in judgements])
 
 
@@ -144,7 +144,7 @@ def test_long_values_are_shown_where_they_differ(model, ops):
     history = _history(re.sub("[AB]", rf'"{padding}<\g<0>>{padding}"', ops))
     history.model = model
 
-    sentences = [each.sentence for each in checking.judged(history, None, 1)[0].findings]
+    sentences = [each.sentence for each in checking.check_history(history, None, 1)[0].findings]
 
     assert any("<A>" in sentence and "<B>" in sentence for sentence in sentences)
 
@@ -189,7 +189,7 @@ def test_run_begins_with_the_sentence_and_still_reports_a_crash(tmp_path, capsys
     figures = dict.fromkeys(("ok", "fail", "info", "strikes", "longest_gap_s"), 0)
 
     def execute(run):
-        judgements = [own, *checking.judged(history, None, 1)]
+        judgements = [own, *checking.check_history(history, None, 1)]
         explanation = _explained(history, own)
         result = Result(run.settings, Verdict.INVALID, judgements, figures, tmp_path, explanation)
         history_file.write(tmp_path / "history.jsonl", history)
@@ -217,7 +217,7 @@ def test_output_need_not_be_utf_8(tmp_path, monkeypatch):
 def test_matrix_gives_each_reason_once(tmp_path):
     """The sentence replaces the finding that it explains."""
     history, base = _history(), Settings("register")
-    judgements = checking.judged(history, None, 1)
+    judgements = checking.check_history(history, None, 1)
     result = Result(base, Verdict.INVALID, judgements, {}, tmp_path, _explained(history))
 
     row = matrix.row_of(matrix.Cell("register", "none", 3, 1), base, result)

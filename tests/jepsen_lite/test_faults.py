@@ -62,13 +62,13 @@ def test_a_fault_that_a_cluster_cannot_have_is_refused() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 5])
-@pytest.mark.parametrize("word", FAULTS["partition"].words)
-async def test_partitions_cut_what_their_name_says_and_heal(word: str, count: int) -> None:
+@pytest.mark.parametrize("target", FAULTS["partition"].targets)
+async def test_partitions_cut_what_their_name_says_and_heal(target: str, count: int) -> None:
     """Never a way to oneself or to clients; and nothing is left behind."""
     for seed in range(20):
         cluster = FakeCluster(count)
         names = {node.name for node in cluster.nodes}
-        fault = make(f"partition:{word}", cluster, random.Random(seed))
+        fault = make(f"partition:{target}", cluster, random.Random(seed))
         await fault.start()
         pairs = cut_pairs(cluster)
         assert pairs
@@ -76,42 +76,42 @@ async def test_partitions_cut_what_their_name_says_and_heal(word: str, count: in
         reach = {
             a: {b for b in names if (a, b) not in pairs and (b, a) not in pairs} for a in names
         }
-        if word == "leader":
+        if target == "leader":
             assert pairs == {p for b in names - {"n1"} for p in (("n1", b), (b, "n1"))}
-        elif word == "one-way":
+        elif target == "one-way":
             assert not any((b, a) in pairs for a, b in pairs)
             assert all("n1" in pair for pair in pairs)
-        elif word == "bridge":
+        elif target == "bridge":
             assert sum(reach[name] == names for name in names) == 1
-        elif word == "ring" and count == 5:
+        elif target == "ring" and count == 5:
             assert all(len(reach[name]) == 3 for name in names)
             assert len({frozenset(seen) for seen in reach.values()}) == count
         await fault.stop()
         assert not cut_pairs(cluster)
 
 
-@pytest.mark.parametrize("word", ["halves", "bridge"])
-async def test_observers_do_not_change_how_voters_are_partitioned(word: str) -> None:
+@pytest.mark.parametrize("target", ["halves", "bridge"])
+async def test_observers_do_not_change_how_voters_are_partitioned(target: str) -> None:
     """The leader is cut off from a voter, and each observer is on the side of some voter."""
     voters = {"n1", "n2", "n3"}
     for seed in range(20):
         cluster = FakeCluster(5)
         cluster.observers = cluster.nodes[3:]
-        await make(f"partition:{word}", cluster, random.Random(seed)).start()
+        await make(f"partition:{target}", cluster, random.Random(seed)).start()
         cut = {n.name: {b for a, b in cut_pairs(cluster) if a == n.name} for n in cluster.nodes}
-        assert len(cut["n1"] & voters) == {"halves": 2, "bridge": 1}[word]
+        assert len(cut["n1"] & voters) == {"halves": 2, "bridge": 1}[target]
         assert all(cut[observer] in [cut[voter] for voter in voters] for observer in ("n4", "n5"))
 
 
 @pytest.mark.parametrize(
-    ("word", "count", "among"),
+    ("target", "count", "among"),
     [("one", 1, 5), ("minority", 1, 3), ("majority", 2, 3), ("all", 5, 5)],
 )
-async def test_majorities_and_minorities_consist_of_voters(word, count, among) -> None:
+async def test_majorities_and_minorities_consist_of_voters(target, count, among) -> None:
     """Only the targets one and all include observers."""
     cluster = FakeCluster(5)
     cluster.observers = cluster.nodes[3:]
-    chosen = [await choose(word, cluster, random.Random(seed)) for seed in range(50)]
+    chosen = [await choose(target, cluster, random.Random(seed)) for seed in range(50)]
     assert {len(nodes) for nodes in chosen} == {count}
     assert {node for nodes in chosen for node in nodes} == set(cluster.nodes[:among])
 
@@ -219,7 +219,7 @@ async def scheduled(
 
 
 async def test_a_schedule_strikes_again_and_again_and_leaves_nothing(tmp_path: Path) -> None:
-    """Each strike is in the history, with its times, its targets and its proof."""
+    """Each injection is in the history, with its times, its targets and its proof."""
     fault = Scripted()
     history, problems, unproven = await scheduled(tmp_path / "h", fault, 0.5)
     assert not unproven
@@ -253,15 +253,15 @@ async def test_a_fault_lasts_until_it_is_seen_to_work(tmp_path: Path) -> None:
 async def test_a_fault_strikes_again_once_the_service_has_recovered(tmp_path: Path) -> None:
     """However long that takes: here every look shows ten operations more."""
     fault = Scripted()
-    strikes: list[int] = []
+    injections: list[int] = []
 
     def succeeded() -> int:
-        strikes.append(fault.starts)
-        return 10 * len(strikes)
+        injections.append(fault.starts)
+        return 10 * len(injections)
 
     await scheduled(tmp_path / "h", fault, 1.0, Rhythm(0.01, 0.01, 0.0, 20), succeeded)
     assert fault.starts > 1
-    assert all(strikes.count(strike) == 3 for strike in range(1, fault.starts + 1))
+    assert all(injections.count(injection) == 3 for injection in range(1, fault.starts + 1))
 
 
 async def test_a_fault_that_breaks_is_healed(tmp_path: Path) -> None:
@@ -366,5 +366,5 @@ async def test_faults_must_meet_operations(tmp_path, before, during, is_idle):
         running = asyncio.create_task(schedule.run_for(3_600))
         await asyncio.wait([running])
     assert running.cancelled()
-    assert schedule.struck == len(before)
+    assert schedule.injections == len(before)
     assert schedule.was_mostly_idle is is_idle

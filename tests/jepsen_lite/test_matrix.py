@@ -83,16 +83,16 @@ def fakes(monkeypatch: pytest.MonkeyPatch) -> type[FakeRun]:
 
 def go(ledger: Ledger, out: Path, cells: list[Cell], again: int = 0, at_once: int = 1) -> list[str]:
     """Run what is missing; the verdicts told."""
-    told: list[str] = []
+    verdicts: list[str] = []
     matrix.go(
         cells,
         replace(BASE, out=out),
         ledger,
-        lambda _cell, row: told.append(str(row["verdict"])),
+        lambda _cell, row: verdicts.append(str(row["verdict"])),
         again=again,
         at_once=at_once,
     )
-    return told
+    return verdicts
 
 
 def test_it_goes_on_where_it_stopped(tmp_path: Path, fakes: type[FakeRun]) -> None:

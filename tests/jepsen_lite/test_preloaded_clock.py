@@ -31,18 +31,18 @@ def shown(file: Path, lived_s: float) -> float:
 
 def test_time_never_goes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever it is told, and also when it is right again."""
-    machine, dice = Machine(), random.Random(1)
+    machine, rng = Machine(), random.Random(1)
     monkeypatch.setattr(preloaded_clock, "time", machine)
     clock = PreloadedClock(Path("library"), tmp_path / "clock")
     clock.begin()
     latest = lived_s = 0.0
     for _ in range(500):
-        step_s = dice.random() * 5
+        step_s = rng.random() * 5
         machine.now_s += step_s
         lived_s += step_s
         assert shown(tmp_path / "clock", lived_s) >= latest
         latest = shown(tmp_path / "clock", lived_s)
-        clock.move(dice.choice([0.5, 1.0, 2.0, None]), dice.choice([0, 0, 700]))
+        clock.move(rng.choice([0.5, 1.0, 2.0, None]), rng.choice([0, 0, 700]))
         assert shown(tmp_path / "clock", lived_s) >= latest
         assert shown(tmp_path / "clock", lived_s) <= latest + 0.75
     clock.begin()

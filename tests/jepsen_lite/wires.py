@@ -77,8 +77,8 @@ async def world(framing: Framing | None = None) -> AsyncIterator[World]:
     server, network = Server(), NetworkState()
     listening = await asyncio.start_server(server.serve, HOST, 0)
     target = listening.sockets[0].getsockname()
-    dice = random.Random(1)
-    proxy = Proxy(network, "n2", target, "n1", framing=framing, dice=dice)
+    rng = random.Random(1)
+    proxy = Proxy(network, "n2", target, "n1", framing=framing, rng=rng)
     port = await proxy.start(HOST, 0)
     made = World(network, server, port)
     try:

@@ -74,7 +74,7 @@ class Copy:
                     (host, int(target)),
                     self.name,
                     framing=None,
-                    dice=random.Random(0),
+                    rng=random.Random(0),
                 )
                 port = next(free_ports)
                 await proxy.start(ports.HOST, port)

@@ -63,7 +63,7 @@ class AppRun(Run):
                         await self._recover(cluster, reports)
                     reports.finish()
         self._enter("checking")
-        self.figures |= {"ok": self.recorder.counts.ok, "strikes": self.schedule.struck}
+        self.figures |= {"ok": self.recorder.counts.ok, "strikes": self.schedule.injections}
         self.figures["outputs"] = [copy.log_file.name for copy in copies]
         return self._result(*await asyncio.to_thread(check_file, path, self.seen))
 
@@ -133,7 +133,7 @@ class AppRun(Run):
         record.verified = await faults.inject(text, copy, reports, timeout_s)
         record.end_ns = now_ns()
         del self.schedule.active[text]
-        self.schedule.struck += 1
+        self.schedule.injections += 1
         self.recorder.writer.fault(record)
         if not record.verified and not reports.is_decided:
             reports.problem(

@@ -142,7 +142,7 @@ def validate(history: History, name: str) -> None:
         raise HistoryError(f"checker {name} is for model {model}: {error}") from None
 
 
-def judge(history: History, names: Iterable[str]) -> list[Judgement]:
+def run_checkers(history: History, names: Iterable[str]) -> list[Judgement]:
     """Run these checkers. A history that does not match its model is unknown, with the reason."""
     judgements = []
     for name in names:

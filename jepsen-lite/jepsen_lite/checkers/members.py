@@ -23,16 +23,16 @@ _CONTRARY: Final = {"remove": ("add", "promote"), "add": ("remove",), "promote":
 def check(history: History) -> Judgement:
     """Whether the lists that clients read can be the steps of one membership."""
     judgement = Judgement("members")
-    told = [op for op in history.ops if op.f == "read" and op.is_ok]
+    reads = [op for op in history.ops if op.f == "read" and op.is_ok]
     changes = [op for op in history.ops if op.f in _CONTRARY and op.may_have_happened]
-    lists = _by_version(judgement, told)
+    lists = _by_version(judgement, reads)
     for op in lists.values():
         if not _voters(op):
             judgement.add(
                 "nobody", f"{_read(op)} with no voters, but there should be at least one", op.id
             )
     _check_steps(judgement, lists)
-    for later, earlier in backwards([Ranked(op.result["version"], op) for op in told]):
+    for later, earlier in backwards([Ranked(op.result["version"], op) for op in reads]):
         sentence = (
             f"{_read(later.op)}, but should have seen at least version {earlier.rank},"
             f" which {client(earlier.op)} had already read"
@@ -40,8 +40,8 @@ def check(history: History) -> Judgement:
         judgement.add("backwards", sentence, later.op.id, earlier.op.id)
     for change in changes:
         if change.is_ok:
-            _check_kept(judgement, change, told, changes)
-    judgement.figures = {"operations": len(told) + len(changes), "lists": len(lists)}
+            _check_kept(judgement, change, reads, changes)
+    judgement.figures = {"operations": len(reads) + len(changes), "lists": len(lists)}
     return judgement
 
 
@@ -63,10 +63,10 @@ def _voters(op: Op) -> set[str]:
     return {member for member, role in _members(op).items() if role == VOTER}
 
 
-def _by_version(judgement: Judgement, told: Iterable[Op]) -> dict[int, Op]:
+def _by_version(judgement: Judgement, reads: Iterable[Op]) -> dict[int, Op]:
     """One read of each version."""
     lists: dict[int, Op] = {}
-    for op in told:
+    for op in reads:
         other = lists.setdefault(op.result["version"], op)
         if _members(op) != _members(other):
             member = min(name for name, _ in _members(op).items() ^ _members(other).items())
@@ -89,7 +89,7 @@ def _check_steps(judgement: Judgement, lists: dict[int, Op]) -> None:
             judgement.add("leap", sentence, op.id, before.id)
 
 
-def _check_kept(judgement: Judgement, change: Op, told: list[Op], changes: list[Op]) -> None:
+def _check_kept(judgement: Judgement, change: Op, reads: list[Op], changes: list[Op]) -> None:
     """Check that reads after ``change`` show it, until a request to undo it may have begun."""
     contrary = [
         op
@@ -99,7 +99,7 @@ def _check_kept(judgement: Judgement, change: Op, told: list[Op], changes: list[
         and op.end_ns >= change.invoke_ns
     ]
     undone_from_ns = min((op.invoke_ns for op in contrary), default=None)
-    for op in told:
+    for op in reads:
         if op.invoke_ns <= change.end_ns:
             continue
         if undone_from_ns is not None and op.end_ns >= undone_from_ns:

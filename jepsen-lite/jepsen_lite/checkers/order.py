@@ -145,24 +145,24 @@ def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None
     """Merge the servers' logs from index 1. Returns None if they conflict or entries are
     missing."""
     held: dict[int, Entry] = {}
-    teller: dict[int, str] = {}
+    source: dict[int, str] = {}
     for batch in batches:
         for index, payload in enumerate(batch.payloads, batch.first):
             entry = (batch.term, batch.kind, payload)
             other = held.setdefault(index, entry)
             if other != entry:
                 sentence = (
-                    f"servers {teller[index]} and {batch.node} committed different entries at log"
+                    f"servers {source[index]} and {batch.node} committed different entries at log"
                     f" index {index}, but all servers should have the same log"
                 )
-                if teller[index] == batch.node:
+                if source[index] == batch.node:
                     sentence = (
                         f"server {batch.node} committed two different entries at log index {index},"
                         " but a committed entry should never change"
                     )
                 judgement.add("agreement", sentence)
                 return None
-            teller.setdefault(index, batch.node)
+            source.setdefault(index, batch.node)
     if not held:
         judgement.cannot_say("the history has no log records")
         return None
@@ -195,8 +195,8 @@ class _Replay:
         self._reads: dict[int, list[Call]] = {}
         for call in calls:
             if call.kind not in WRITES:
-                is_told = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
-                if is_told and call.kind in READS and call.args[:1] != [MEMBERS]:
+                has_revision = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
+                if has_revision and call.kind in READS and call.args[:1] != [MEMBERS]:
                     self._reads.setdefault(call.revision, []).append(call)
             elif call.seq and (call.outcome is not Outcome.FAIL):
                 self._asked.setdefault((call.session, call.seq), []).append(call)

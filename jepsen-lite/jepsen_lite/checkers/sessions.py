@@ -65,7 +65,7 @@ def check(history: History) -> Judgement:
     clocks_were_right = not history.has_clock_faults
     for session in sessions.values():
         if clocks_were_right:
-            _check_told(judgement, session)
+            _check_expiry(judgement, session)
         _check_after_end(judgement, session)
     made = {op.key: op for op in history.ops if op.f == "ephemeral"}
     made |= {op.key: op for op in history.named("ephemeral")}
@@ -136,14 +136,16 @@ def _report_early(judgement: Judgement, session: _Session, saw: str, op: Op, *op
     judgement.add("E3", sentence, op.id, *ops, contact.id)
 
 
-def _check_told(judgement: Judgement, session: _Session) -> None:
+def _check_expiry(judgement: Judgement, session: _Session) -> None:
     """Check that the session was not reported as expired before its timeout had passed."""
-    told = session.ended
-    if told is None or told.f != "expired" or told.end_ns >= session.ends_from_ns:
+    ended = session.ended
+    if ended is None or ended.f != "expired" or ended.end_ns >= session.ends_from_ns:
         return
-    earliest_ns = session.alive_until_ns(told.end_ns)
-    if told.end_ns < earliest_ns:
-        _report_early(judgement, session, f"{client(told)} was told that its session expired", told)
+    earliest_ns = session.alive_until_ns(ended.end_ns)
+    if ended.end_ns < earliest_ns:
+        _report_early(
+            judgement, session, f"{client(ended)} was told that its session expired", ended
+        )
 
 
 def _check_after_end(judgement: Judgement, session: _Session) -> None:

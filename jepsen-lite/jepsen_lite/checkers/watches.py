@@ -39,7 +39,7 @@ class _Watch:
     op: Op
     path: str
     mode: str
-    told: int
+    reached: int
     newest: int = UNKNOWN_REVISION
     shown: int = UNKNOWN_REVISION
     """The greatest revision that an answer has shown too early."""
@@ -113,12 +113,12 @@ def _collect(history: History) -> _Writes:
 
 def _open(op: Op, writes: _Writes) -> _Watch:
     since = op.value.get("since")
-    told = op.result if since is None else since
-    watch = _Watch(op, str(op.key), op.value.get("mode", "node"), told)
+    reached = op.result if since is None else since
+    watch = _Watch(op, str(op.key), op.value.get("mode", "node"), reached)
     watch.writes = {
         revision: write
         for revision, changes in writes.at.items()
-        if revision > told
+        if revision > reached
         for kind, path, _, write in changes
         if watch.wants(kind, path)
     }
@@ -147,7 +147,7 @@ def _answered(judgement: Judgement, watch: _Watch, op: Op) -> None:
     """Check that a reply to the watch's client did not overtake an event that it reflects."""
     if op.process != watch.op.process or op.invoke_ns < watch.op.end_ns:
         return
-    owed = watch.owed_after(max(watch.told, watch.shown))
+    owed = watch.owed_after(max(watch.reached, watch.shown))
     if owed is not None and owed <= op.revision:
         write = watch.writes[owed]
         sentence = (
@@ -169,27 +169,27 @@ def _hear(judgement: Judgement, watches: dict[Any, _Watch], writes: _Writes, op:
         _skipped(judgement, watch, op, revision + 1)
         if revision < watch.newest:
             _report_old(judgement, "ordered", watch, op)
-        if revision > watch.told:
-            watch.told, watch.last = revision, op
+        if revision > watch.reached:
+            watch.reached, watch.last = revision, op
         return
-    if revision <= max(watch.newest, watch.told):
+    if revision <= max(watch.newest, watch.reached):
         _report_old(judgement, "unique" if revision == watch.newest else "ordered", watch, op)
         return
     _skipped(judgement, watch, op, revision)
-    watch.newest = watch.told = revision
+    watch.newest = watch.reached = revision
     watch.last = op
     _check_content(judgement, watch, writes, op, revision, changes)
 
 
 def _report_old(judgement: Judgement, rule: str, watch: _Watch, op: Op) -> None:
-    why = f"that watch had already reached revision {watch.told}"
+    why = f"that watch had already reached revision {watch.reached}"
     if rule == "unique":
         why = "that watch had already delivered this revision"
     judgement.add(rule, f"{_received(watch, op)}, but {why}", op.id, (watch.last or watch.op).id)
 
 
 def _skipped(judgement: Judgement, watch: _Watch, op: Op, revision: int) -> None:
-    owed = watch.owed_after(watch.told)
+    owed = watch.owed_after(watch.reached)
     if owed is not None and owed < revision:
         write = watch.writes[owed]
         sentence = f"{_received(watch, op)}, but should first have received {_write(write)}"
@@ -206,9 +206,9 @@ def _check_content(
 ) -> None:
     """Check that an event has exactly the changes of its revision that the watch covers."""
     known = {(kind, path): (value, by) for kind, path, value, by in writes.at.get(revision, ())}
-    told = set()
+    delivered = set()
     for kind, path, value in changes:
-        told.add((kind, path))
+        delivered.add((kind, path))
         if not watch.wants(kind, path):
             sentence = f"{_received(watch, op, _change(kind, path))}, which does not cover it"
             judgement.add("filter", sentence, op.id, watch.op.id)
@@ -224,7 +224,7 @@ def _check_content(
             sentence = f"{_received(watch, op, _change(kind, path))}, but {why}"
             judgement.add("phantom", sentence, op.id, *ids)
     for (kind, path), (_, by) in known.items():
-        if watch.wants(kind, path) and (kind, path) not in told:
+        if watch.wants(kind, path) and (kind, path) not in delivered:
             sentence = f"{_received(watch, op)}, but it should have included {_write(by)}"
             judgement.add("atomic", sentence, op.id, by.id)
 

@@ -105,15 +105,15 @@ class _Waiting:
         self.operation = operation
         self._session = session
         self._behind: Waiter = operation.waiter
-        self._is_told = False
+        self._is_resolved = False
 
     def done(self) -> bool:
         """Whether the outcome has been delivered, or the caller has stopped waiting."""
-        return self._is_told or self._behind.done()
+        return self._is_resolved or self._behind.done()
 
     def set_result(self, reply: Reply, /) -> None:
         """Record the reply and pass it to the caller."""
-        self._is_told = True
+        self._is_resolved = True
         call = self.call
         parts = call.args if call.kind == "multi" else []
         call.revision, call.body = reply.revision, body_of(call.kind, reply.body, parts)
@@ -129,7 +129,7 @@ class _Waiting:
 
     def set_exception(self, error: BaseException, /) -> None:
         """Record the error and pass it to the caller."""
-        self._is_told = True
+        self._is_resolved = True
         assert isinstance(error, CoordError), error
         outcome = Outcome.INFO
         if error.definite:

@@ -68,7 +68,7 @@ class EtcdStore(Store):
         self._at = number % len(self._hosts)
         self._number = number
         self._timeout = aiohttp.ClientTimeout(total=request_timeout_s)
-        self._dice = random.Random(number)
+        self._rng = random.Random(number)
         self._session: aiohttp.ClientSession | None = None
 
     @property
@@ -105,7 +105,7 @@ class EtcdStore(Store):
         return answer
 
     def _move(self) -> None:
-        self._at = self._dice.randrange(len(self._hosts))
+        self._at = self._rng.randrange(len(self._hosts))
 
     async def _txn(self, compare: list[Json], success: list[Json], failure: list[Json]) -> Json:
         body = {"compare": compare, "success": success, "failure": failure}

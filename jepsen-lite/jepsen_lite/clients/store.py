@@ -23,8 +23,8 @@ class StoreError(Exception):
     def text(self) -> str:
         """One line for the history."""
         kind = type(self).__name__.removesuffix("Error")
-        words = " ".join(str(self).split())
-        return f"{kind}: {words}"[:200] if words else kind
+        message = " ".join(str(self).split())
+        return f"{kind}: {message}"[:200] if message else kind
 
 
 class RefusedError(StoreError):

@@ -96,15 +96,15 @@ class Container(ServerProcess):
         """Look up the container's id after Compose has started it. Raises ClusterError."""
         self._id = self._engine.compose("ps", "--quiet", self._service).strip()
         self.starts = 1
-        self.was_told_to_end = False
+        self.is_exit_expected = False
 
     def _state(self) -> dict[str, Any]:
         if not self._id:
             return {}
-        told: dict[str, Any] = json.loads(
+        state: dict[str, Any] = json.loads(
             self._engine.docker("inspect", "--format", "{{json .State}}", self._id)
         )
-        return told
+        return state
 
     @property
     def pid(self) -> int:
@@ -128,7 +128,7 @@ class Container(ServerProcess):
         del command, environment, descriptors
         self._engine.docker("start", self._id)
         self.starts += 1
-        self.was_told_to_end = False
+        self.is_exit_expected = False
 
     async def kill(self) -> None:
         await self._end("kill")
@@ -140,7 +140,7 @@ class Container(ServerProcess):
 
     async def _end(self, how: str) -> None:
         if self.is_running:
-            self.was_told_to_end = True
+            self.is_exit_expected = True
             await asyncio.to_thread(self._engine.docker, how, self._id)
 
     async def pause(self) -> None:

@@ -89,7 +89,7 @@ class Disk:
         """Unmap the control file that is shared with the node."""
         self._control.close()
 
-    def lose_power(self, dice: random.Random) -> tuple[int, int]:
+    def lose_power(self, rng: random.Random) -> tuple[int, int]:
         """Roll back a random subset of the unsynced pages and change the boot id. Call this after
         killing the process. Returns (pages rolled back, unsynced pages)."""
         back = known = 0
@@ -100,7 +100,7 @@ class Disk:
             if path is not None:
                 pages = list(_old_pages(kept.read_bytes()))
                 known += len(pages)
-                chosen = [page for page in pages if dice.random() < 0.5]
+                chosen = [page for page in pages if rng.random() < 0.5]
                 back += len(chosen)
                 with path.open("r+b") as file:
                     for offset, data in chosen:

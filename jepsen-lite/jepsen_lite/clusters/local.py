@@ -122,7 +122,7 @@ class LocalCluster(CoordCluster):
         first_port: int = ports.FIRST,
     ) -> None:
         self.network = NetworkState()
-        self._dice = random.Random(f"{seed}/weather")
+        self._rng = random.Random(f"{seed}/weather")
         self._ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.work_dir = work_dir
@@ -177,7 +177,7 @@ class LocalCluster(CoordCluster):
     def _proxy(self, source: str, destination: str, target: tuple[str, int]) -> int:
         """Create a proxy for one link and return its port."""
         framing = None if source == CLIENTS else is_message_batch
-        proxy = Proxy(self.network, destination, target, source, framing=framing, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, source, framing=framing, rng=self._rng)
         port = next(self._ports)
         self._proxies.append((proxy, port))
         return port

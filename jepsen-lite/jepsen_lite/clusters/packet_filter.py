@@ -16,7 +16,7 @@ from jepsen_lite.clusters.network_state import CLIENTS, Conditions, NetworkState
 _COUNTED: Final = re.compile(r"\[(\d+):(\d+)\] -A (\w+) (.+)")
 
 
-class _Way(NamedTuple):
+class _Selector(NamedTuple):
     """Where a path is filtered: on which node, in which chain, by which match."""
 
     number: int
@@ -33,25 +33,29 @@ class PacketFilter(NetworkState):
         self._spaces = spaces
         self._peer_port = peer_port
         self._client_port = client_port
-        self._ways: dict[tuple[str, str], _Way] = {}
-        self._rules: dict[_Way, str] = {}
+        self._selectors: dict[tuple[str, str], _Selector] = {}
+        self._rules: dict[_Selector, str] = {}
         """The drop rule that is installed for each path, if any."""
-        self._dropped: dict[_Way, int] = {}
+        self._dropped: dict[_Selector, int] = {}
         """Packets that earlier rules have dropped."""
         names = {f"n{number}": number for number in spaces.numbers}
         for name, number in names.items():
-            self._ways[CLIENTS, name] = _Way(number, "INPUT", f"-s {spaces.seen()}/32")
-            self._ways[name, CLIENTS] = _Way(number, "OUTPUT", f"-d {spaces.seen()}/32")
+            self._selectors[CLIENTS, name] = _Selector(number, "INPUT", f"-s {spaces.seen()}/32")
+            self._selectors[name, CLIENTS] = _Selector(number, "OUTPUT", f"-d {spaces.seen()}/32")
             for other, other_number in names.items():
                 if other != name:
                     match = f"-s {spaces.seen(other_number)}/32"
-                    self._ways[other, name] = _Way(number, "INPUT", match)
+                    self._selectors[other, name] = _Selector(number, "INPUT", match)
 
     def open(self) -> None:
         """Install the rules that count each path's traffic. Raises ClusterError."""
         for number in self._spaces.numbers:
-            ways = [way for way in self._ways.values() if way.number == number]
-            self._change(number, [f"-A {way.chain} {way.match}" for way in ways])
+            selectors = [
+                selector for selector in self._selectors.values() if selector.number == number
+            ]
+            self._change(
+                number, [f"-A {selector.chain} {selector.match}" for selector in selectors]
+            )
 
     def lay(self, owner: object, wanted: Mapping[tuple[str, str], Conditions]) -> None:
         super().lay(owner, wanted)
@@ -65,17 +69,17 @@ class PacketFilter(NetworkState):
         """Update the iptables rules to match the conditions, and refresh the counters."""
         self.measure()
         changes: dict[int, list[str]] = {}
-        for pair, way in self._ways.items():
-            rule, old = _rule(self.path(*pair).conditions), self._rules.get(way, "")
+        for pair, selector in self._selectors.items():
+            rule, old = _rule(self.path(*pair).conditions), self._rules.get(selector, "")
             if rule == old:
                 continue
-            lines = changes.setdefault(way.number, [])
+            lines = changes.setdefault(selector.number, [])
             if old:
-                lines.append(f"-D {way.chain} {way.match} {old}")
-                self._dropped[way] = self.path(*pair).held_frames
+                lines.append(f"-D {selector.chain} {selector.match} {old}")
+                self._dropped[selector] = self.path(*pair).held_frames
             if rule:
-                lines.append(f"-I {way.chain} {way.match} {rule}")
-            self._rules[way] = rule
+                lines.append(f"-I {selector.chain} {selector.match} {rule}")
+            self._rules[selector] = rule
         for number, lines in changes.items():
             self._change(number, lines)
         if changes:
@@ -87,31 +91,33 @@ class PacketFilter(NetworkState):
 
     def measure(self) -> None:
         """Bring what has crossed each path, and what was dropped on it, up to date."""
-        paths = {way: self.path(*pair) for pair, way in self._ways.items()}
+        paths = {selector: self.path(*pair) for pair, selector in self._selectors.items()}
         for number in self._spaces.numbers:
-            told = run(*self._spaces.within(number), "iptables-save", "-c", "-t", "filter")
-            for packets, size, chain, rest in _COUNTED.findall(told):
+            output = run(*self._spaces.within(number), "iptables-save", "-c", "-t", "filter")
+            for packets, size, chain, rest in _COUNTED.findall(output):
                 match = " ".join(rest.split()[:2])
-                path = paths.get(_Way(number, chain, match))
+                path = paths.get(_Selector(number, chain, match))
                 if path is None:
                     continue
                 if rest == match:
                     path.crossed_frames, path.crossed_bytes = int(packets), int(size)
                 else:
-                    _count_dropped(path, self._dropped.get(_Way(number, chain, match), 0), packets)
+                    _count_dropped(
+                        path, self._dropped.get(_Selector(number, chain, match), 0), packets
+                    )
 
     def reset(self, chosen: Callable[[tuple[str, str]], bool]) -> int:
         """Reset the connections whose (source, destination) ``chosen`` accepts; return the
         count."""
         broken = 0
-        for (dialler, dialled), way in self._ways.items():
+        for (dialler, dialled), selector in self._selectors.items():
             if dialled == CLIENTS or not chosen((dialler, dialled)):
                 continue
-            address = way.match.split()[1].removesuffix("/32")
+            address = selector.match.split()[1].removesuffix("/32")
             port = self._client_port if dialler == CLIENTS else self._peer_port
             asked = ("-KHtn", "state", "established", f"( sport = :{port} )", "dst", address)
-            told = run(*self._spaces.within(way.number), "ss", *asked)
-            broken += len(told.splitlines())
+            output = run(*self._spaces.within(selector.number), "ss", *asked)
+            broken += len(output.splitlines())
         return broken
 
 

@@ -43,7 +43,7 @@ class PeerCluster(Cluster):
 
     def __init__(self, work_dir: Path, count: int, *, seed: int, first_port: int) -> None:
         self.network = NetworkState()
-        self._dice = random.Random(f"{seed}/weather")
+        self._rng = random.Random(f"{seed}/weather")
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.servers = tuple(
@@ -60,7 +60,7 @@ class PeerCluster(Cluster):
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
         """Create a proxy and return its port. Without ``source``, it looks up who connects."""
         dialler = source if source is not None else self._dialler
-        proxy = Proxy(self.network, destination, target, dialler, framing=None, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, dialler, framing=None, rng=self._rng)
         port = next(self.ports)
         self._proxies.append((proxy, port))
         return port

@@ -88,7 +88,7 @@ class Pipe:
         path: Path,
         late: Late,
         framing: Framing | None,
-        dice: random.Random,
+        rng: random.Random,
         on_ended: Callable[[], None],
     ) -> None:
         """``on_ended`` is called when the end of the stream has been passed on."""
@@ -96,7 +96,7 @@ class Pipe:
         self._late = late
         self._framing = framing
         self._frames = Frames()
-        self._dice = dice
+        self._rng = rng
         self._on_ended = on_ended
         self._loop = asyncio.get_running_loop()
         self._queue: deque[tuple[float, bytes]] = deque()
@@ -143,21 +143,21 @@ class Pipe:
             self._feed_frame(frame)
 
     def _feed_frame(self, frame: bytes) -> None:
-        conditions, dice, path = self.path.conditions, self._dice, self.path
+        conditions, rng, path = self.path.conditions, self._rng, self.path
         if conditions.is_clear or self._framing is None or not self._framing(frame[_LENGTH.size :]):
             self.put(frame)
             return
-        if conditions.drop and dice.random() < conditions.drop:
+        if conditions.drop and rng.random() < conditions.drop:
             path.dropped += 1
             return
-        if conditions.reorder and dice.random() < conditions.reorder:
-            if self._late.add(frame, dice.random() * conditions.late_s):
+        if conditions.reorder and rng.random() < conditions.reorder:
+            if self._late.add(frame, rng.random() * conditions.late_s):
                 path.reordered += 1
                 return
         elif (
             conditions.duplicate
-            and dice.random() < conditions.duplicate
-            and self._late.add(frame, dice.random() * conditions.late_s)
+            and rng.random() < conditions.duplicate
+            and self._late.add(frame, rng.random() * conditions.late_s)
         ):
             path.duplicated += 1
         self.put(frame)
@@ -178,7 +178,7 @@ class Pipe:
         conditions, now = self.path.conditions, self._loop.time()
         due = now + conditions.delay_s
         if conditions.jitter_s:
-            due += self._dice.random() * conditions.jitter_s
+            due += self._rng.random() * conditions.jitter_s
         if conditions.bytes_per_s:
             self._free_at = max(self._free_at, now) + size / conditions.bytes_per_s
             due = max(due, self._free_at)

@@ -23,7 +23,7 @@ class ServerProcess:
         """``log_file`` collects the output, across restarts."""
         self.log_file = log_file
         self.starts = 0
-        self.was_told_to_end = True
+        self.is_exit_expected = True
         """Whether an exit is expected. Each start resets this to False."""
         self.kept_down_by: set[object] = set()
         """The faults that keep the process down. The last one to end restarts it."""
@@ -47,7 +47,7 @@ class ServerProcess:
     @property
     def died_by_itself(self) -> bool:
         """Whether the process has exited unexpectedly."""
-        return not self.was_told_to_end and not self.is_running
+        return not self.is_exit_expected and not self.is_running
 
     def start(
         self,
@@ -68,16 +68,16 @@ class ServerProcess:
                 pass_fds=descriptors,
             )
         self.starts += 1
-        self.was_told_to_end = False
+        self.is_exit_expected = False
 
     def may_end(self) -> None:
         """Treat an exit as expected until the next start."""
-        self.was_told_to_end = True
+        self.is_exit_expected = True
 
     async def kill(self) -> None:
         """``kill -9`` its whole group, and wait until it is gone."""
         if self.is_running:
-            self.was_told_to_end = True
+            self.is_exit_expected = True
             self._signal(signal.SIGKILL)
             await self._gone(EXIT_WITHIN_S)
 
@@ -85,7 +85,7 @@ class ServerProcess:
         """Send SIGTERM and wait for the exit. Returns False if the process had to be killed."""
         if not self.is_running:
             return True
-        self.was_told_to_end = True
+        self.is_exit_expected = True
         self._signal(signal.SIGTERM)
         if await self._gone(within_s):
             return True

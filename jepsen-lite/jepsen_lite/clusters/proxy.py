@@ -184,14 +184,14 @@ class Proxy:
         dialler: str | Callable[[tuple[str, int]], str | None],
         *,
         framing: Framing | None,
-        dice: random.Random,
+        rng: random.Random,
     ) -> None:
         self.network = network
         self.target = target
         self._destination = destination
         self._dialler = dialler
         self._framing = framing
-        self._dice = dice
+        self._rng = rng
         self._late: dict[tuple[str, str], Late] = {}
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
@@ -217,7 +217,7 @@ class Proxy:
         """A direction of a new connection."""
         path = self.network.path(source, destination)
         late = self._late.setdefault((source, destination), Late(path))
-        return Pipe(path, late, self._framing, self._dice, on_ended)
+        return Pipe(path, late, self._framing, self._rng, on_ended)
 
     def accept(self, transport: asyncio.Transport) -> None:
         """Identify the source of a new connection and start forwarding it."""

@@ -58,8 +58,8 @@ class ZooKeeperNode(PeerNode):
 
     async def _age_ms(self) -> float:
         """The uptime that the server reports. Raises OSError."""
-        told = await four_letter_word(self.client, b"mntr")
-        for line in told.splitlines():
+        output = await four_letter_word(self.client, b"mntr")
+        for line in output.splitlines():
             name, _, value = line.partition("\t")
             if name == "zk_uptime":
                 return float(value)

@@ -23,8 +23,8 @@ class _Again(Fault):
     needs = frozenset({Ability.ADMIN})
     pause_s: ClassVar[float] = 0.5
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self.done = 0
         self._last_error = "not attempted"
         self._work: asyncio.Task[None] | None = None
@@ -66,11 +66,11 @@ class Transfer(_Again):
     summary = "transfer leadership every 0.5 s"
 
     async def once(self) -> None:
-        asked = self.dice.choice(self.cluster.nodes)
+        asked = self.rng.choice(self.cluster.nodes)
         async with harness(asked.direct, ANSWER_WITHIN_S) as client:
             before = (await client.admin.status())["leader"]
             others = [n for n in range(1, len(self.cluster.voters) + 1) if n != before]
-            target = await client.admin.transfer(self.dice.choice(others))
+            target = await client.admin.transfer(self.rng.choice(others))
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 while (await client.admin.status())["leader"] != target:
                     await asyncio.sleep(0.02)
@@ -101,41 +101,41 @@ class Wipe(Fault):
     name = "wipe"
     summary = "kill a server and delete its data; it must rejoin as a new member"
     needs = frozenset({Ability.PROCESSES, Ability.MEMBERS})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self.struck: list[Any] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self.affected: list[Any] = []
         self.lost: dict[int, str] = {}
         """Each wiped node's previous incarnation, by id; empty if it could not be read."""
 
     async def start(self) -> list[str]:
         await self.aim()
-        for node in self.struck:
+        for node in self.affected:
             await self.take_down(node)
             node.wipe()
-        return names(self.struck)
+        return names(self.affected)
 
     async def aim(self) -> None:
         """Choose the target nodes and record their current incarnations."""
-        self.struck = list(await choose(self.word(), self.cluster, self.dice))
-        for node in self.struck:
+        self.affected = list(await choose(self.target(), self.cluster, self.rng))
+        for node in self.affected:
             self.lost[node.id] = await incarnation_of(self.cluster, node)
 
     async def verify(self) -> str:
-        left = [node.name for node in self.struck if node.directory.exists()]
+        left = [node.name for node in self.affected if node.directory.exists()]
         if left:
             raise NoEffectError(f"{', '.join(left)} still have data")
-        return f"deleted the data of {', '.join(names(self.struck))}"
+        return f"deleted the data of {', '.join(names(self.affected))}"
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)
         async with asyncio.timeout(BACK_WITHIN_S):
-            for node in self.struck:
+            for node in self.affected:
                 while not await has_rejoined(self.cluster, node, self.lost[node.id]):
                     await asyncio.sleep(0.1)
-        self.struck = []
+        self.affected = []
 
 
 async def incarnation_of(cluster: Cluster, node: Any) -> str:
@@ -177,22 +177,22 @@ class Membership(Wipe):
     name = "membership"
     summary = "remove a member, then wipe, add and promote it"
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._removed = False
 
     async def start(self) -> list[str]:
         self._removed = False
         await self.aim()
-        (node,) = self.struck
+        (node,) = self.affected
         await self._change("remove", node)
         self._removed = True
         await self.take_down(node)
         node.wipe()
-        return names(self.struck)
+        return names(self.affected)
 
     async def verify(self) -> str:
-        (node,) = self.struck
+        (node,) = self.affected
         if not self._removed:
             raise NoEffectError(f"{node.name} could not be removed")
         return f"{node.name} was removed by a committed change"
@@ -201,7 +201,7 @@ class Membership(Wipe):
         """Retry a membership change until it has taken effect. Raises NoEffectError."""
         last = "no server responded"
         for _ in range(40):
-            asked = self.dice.choice([n for n in self.cluster.nodes if n is not node])
+            asked = self.rng.choice([n for n in self.cluster.nodes if n is not node])
             try:
                 async with harness(asked.direct, ANSWER_WITHIN_S) as client:
                     if await self._is_done(client, action, node.id):
@@ -225,7 +225,7 @@ class Membership(Wipe):
         }[action]
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)
             if node not in self.cluster.observers:  # An observer joins by itself.
                 for action in ("add", "promote"):

@@ -66,19 +66,19 @@ class UnknownFaultError(ValueError):
 
 def kind_of(text: str) -> tuple[type[Fault], str | None]:
     """``kill:leader`` → (Kill, "leader"). Raises UnknownFaultError."""
-    name, colon, word = text.partition(":")
+    name, colon, target = text.partition(":")
     kind = FAULTS.get(name)
     if kind is None:
         raise UnknownFaultError(f"unknown fault {name!r}; choose from {', '.join(FAULTS)}")
-    if colon and word not in kind.words:
-        choice = ", ".join(kind.words) or "none"
-        raise UnknownFaultError(f"{name} has no target {word!r}; its targets: {choice}")
-    return kind, word or None
+    if colon and target not in kind.targets:
+        choice = ", ".join(kind.targets) or "none"
+        raise UnknownFaultError(f"{name} has no target {target!r}; its targets: {choice}")
+    return kind, target or None
 
 
-def make(text: str, cluster: Cluster, dice: random.Random) -> Fault:
+def make(text: str, cluster: Cluster, rng: random.Random) -> Fault:
     """The fault that ``text`` names. Raises UnknownFaultError if this cluster cannot have it."""
-    kind, word = kind_of(text)
+    kind, target = kind_of(text)
     if lack := cluster.lack_of(kind.needs):
         raise UnknownFaultError(f"{text}: {lack}")
-    return kind(cluster, dice, word)
+    return kind(cluster, rng, target)

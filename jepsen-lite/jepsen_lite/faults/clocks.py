@@ -19,21 +19,21 @@ class _Clock(Fault):
     """Moves the clocks of some nodes; a node that is down is left alone."""
 
     needs = frozenset({Ability.CLOCK})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "all")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self.struck: list[Any] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self.affected: list[Any] = []
         """Nodes with a ``clock`` method."""
         self._starts: list[int] = []
 
     async def start(self) -> list[str]:
-        self.struck = []
-        for node in await choose(self.word(), self.cluster, self.dice):
+        self.affected = []
+        for node in await choose(self.target(), self.cluster, self.rng):
             if await self._tell(node, self.change()) is not None:
-                self.struck.append(node)
-        self._starts = [node.process.starts for node in self.struck]
-        return names(self.struck)
+                self.affected.append(node)
+        self._starts = [node.process.starts for node in self.affected]
+        return names(self.affected)
 
     @abstractmethod
     def change(self) -> dict[str, float]:
@@ -45,7 +45,7 @@ class _Clock(Fault):
 
     async def verify(self) -> str:
         shown: list[str] = []
-        for node, starts in zip(self.struck, self._starts, strict=True):
+        for node, starts in zip(self.affected, self._starts, strict=True):
             before = await self._tell(node, {})
             await asyncio.sleep(WATCHED_S)
             after = await self._tell(node, {})
@@ -57,7 +57,7 @@ class _Clock(Fault):
         return "; ".join(shown) or "the servers stopped during the fault"
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self._tell(node, {"rate": 1.0, "wall_ms": 0})
 
     @staticmethod
@@ -85,8 +85,8 @@ class ClockJump(_Clock):
     summary = "advance the clock by 0.1 to 20 s; shift wall time by up to an hour"
 
     def change(self) -> dict[str, float]:
-        forward = int(10 ** self.dice.uniform(2, 4.3))
-        return {"forward_ms": forward, "wall_ms": self.dice.randint(-HOUR_MS, HOUR_MS)}
+        forward = int(10 ** self.rng.uniform(2, 4.3))
+        return {"forward_ms": forward, "wall_ms": self.rng.randint(-HOUR_MS, HOUR_MS)}
 
     def is_wrong(self, before: dict[str, float], after: dict[str, float]) -> bool:
         del before
@@ -101,7 +101,7 @@ class ClockDrift(_Clock):
     summary = "run the clock at 0.5 to 2 times normal speed"
 
     def change(self) -> dict[str, float]:
-        return {"rate": self.dice.choice((0.5, 0.7, 1.5, 2.0))}
+        return {"rate": self.rng.choice((0.5, 0.7, 1.5, 2.0))}
 
     def is_wrong(self, before: dict[str, float], after: dict[str, float]) -> bool:
         own = after["monotonic_ms"] - before["monotonic_ms"]

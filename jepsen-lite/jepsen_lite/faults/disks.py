@@ -24,34 +24,34 @@ class _OnDisks(Fault):
     """A fault that uses the disk shim of the target nodes."""
 
     needs = frozenset({Ability.DISK, Ability.PROCESSES})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "all")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self.struck: list[Any] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self.affected: list[Any] = []
         """Nodes with a ``disk``."""
         self._before: list[Counts] = []
 
     async def start(self) -> list[str]:
-        self.struck = list(await choose(self.word(), self.cluster, self.dice))
-        self._before = [node.disk.counts() for node in self.struck]
-        for node in self.struck:
-            self.strike(node)
-        return names(self.struck)
+        self.affected = list(await choose(self.target(), self.cluster, self.rng))
+        self._before = [node.disk.counts() for node in self.affected]
+        for node in self.affected:
+            self.inject(node)
+        return names(self.affected)
 
     @abstractmethod
-    def strike(self, node: Any) -> None:
+    def inject(self, node: Any) -> None:
         """Inject the fault into one node's disk."""
 
     def nothing(self, what: str) -> str:
         """No call was affected. Raises NoEffectError, unless another fault had the nodes down."""
-        if all(node.process.is_running and not node.process.is_paused for node in self.struck):
+        if all(node.process.is_running and not node.process.is_paused for node in self.affected):
             raise NoEffectError(what)
         return "the servers were down"
 
     def hits(self) -> Counts:
         """The calls affected since the fault began, summed over the target nodes."""
-        now = [node.disk.counts() for node in self.struck]
+        now = [node.disk.counts() for node in self.affected]
         grown = [
             [a - b for a, b in zip(after, before, strict=True)]
             for after, before in zip(now, self._before, strict=True)
@@ -59,7 +59,7 @@ class _OnDisks(Fault):
         return Counts(*map(sum, zip(*grown, strict=True)))
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             node.disk.behave()
 
 
@@ -69,8 +69,8 @@ class SlowDisk(_OnDisks):
     name = "slow-disk"
     summary = "add 20 to 200 ms to each disk sync"
 
-    def strike(self, node: Any) -> None:
-        node.disk.behave(sync_delay_ms=self.dice.randint(20, 200))
+    def inject(self, node: Any) -> None:
+        node.disk.behave(sync_delay_ms=self.rng.randint(20, 200))
 
     async def verify(self) -> str:
         hits = self.hits()
@@ -84,9 +84,9 @@ class StuckDisk(_OnDisks):
 
     name = "stuck-disk"
     summary = "block disk syncs"
-    words = ("one", "leader", "minority")
+    targets = ("one", "leader", "minority")
 
-    def strike(self, node: Any) -> None:
+    def inject(self, node: Any) -> None:
         node.disk.behave(sync_delay_ms=STUCK_MS)
 
     async def verify(self) -> str:
@@ -101,18 +101,18 @@ class FailingDisk(_OnDisks):
 
     name = "failing-disk"
     summary = "fail syncs or writes (EIO, ENOSPC); the server must exit without acknowledging"
-    words = ("one", "leader", "minority")
+    targets = ("one", "leader", "minority")
 
-    def strike(self, node: Any) -> None:
+    def inject(self, node: Any) -> None:
         node.process.may_end()
-        if self.dice.random() < 0.5:
+        if self.rng.random() < 0.5:
             node.disk.behave(sync_error=errno.EIO)
         else:
-            node.disk.behave(write_error=self.dice.choice((errno.EIO, errno.ENOSPC)))
+            node.disk.behave(write_error=self.rng.choice((errno.EIO, errno.ENOSPC)))
 
     async def stop(self) -> None:
         await super().stop()
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)
 
     async def verify(self) -> str:
@@ -121,7 +121,7 @@ class FailingDisk(_OnDisks):
             raise NoEffectError("no write was attempted")
         ends = ", ".join(
             f"{node.name} {'is running' if node.process.is_running else 'exited'}"
-            for node in self.struck
+            for node in self.affected
         )
         return f"{hits.failed} calls failed; {ends}"
 
@@ -132,7 +132,7 @@ class FullDisk(_OnDisks):
     name = "full-disk"
     summary = "report zero free disk space"
 
-    def strike(self, node: Any) -> None:
+    def inject(self, node: Any) -> None:
         node.disk.behave(is_full=True)
 
     async def verify(self) -> str:
@@ -147,34 +147,34 @@ class PowerLoss(_OnDisks):
 
     name = "power-loss"
     summary = "kill servers, discard some unsynced writes and change the boot id"
-    words = ("one", "leader", "majority", "all")
+    targets = ("one", "leader", "majority", "all")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._lost: list[tuple[int, int]] = []
 
     async def start(self) -> list[str]:
-        struck = await super().start()
-        await asyncio.sleep(self.dice.uniform(*LAST_S))
-        await asyncio.gather(*map(self.take_down, self.struck))
-        self._lost = [node.disk.lose_power(self.dice) for node in self.struck]
-        for node in self.struck:
+        affected = await super().start()
+        await asyncio.sleep(self.rng.uniform(*LAST_S))
+        await asyncio.gather(*map(self.take_down, self.affected))
+        self._lost = [node.disk.lose_power(self.rng) for node in self.affected]
+        for node in self.affected:
             node.disk.behave()
-        return struck
+        return affected
 
-    def strike(self, node: Any) -> None:
+    def inject(self, node: Any) -> None:
         """Block syncs just before the kill, so that a write acknowledged too early can be lost."""
         node.disk.behave(sync_delay_ms=STUCK_MS)
 
     async def verify(self) -> str:
         back, known = (sum(each) for each in zip(*self._lost, strict=True))
-        alive = [node.name for node in self.struck if node.process.is_running]
+        alive = [node.name for node in self.affected if node.process.is_running]
         if alive or not known:
             raise NoEffectError(f"still running: {alive}; unsynced pages: {known}")
         return f"rolled back {back} of {known} unsynced pages and changed the boot id"
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)
 
 
@@ -186,53 +186,53 @@ class Corruption(Fault):
     needs = frozenset({Ability.PROCESSES, Ability.FILES, Ability.MEMBERS})
     flips: ClassVar[int] = 64
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self.struck: list[Any] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self.affected: list[Any] = []
         self._flipped = 0
 
     async def start(self) -> list[str]:
-        self.struck = list(await choose("minority", self.cluster, self.dice))
+        self.affected = list(await choose("minority", self.cluster, self.rng))
         self._flipped = 0
-        for node in self.struck:
+        for node in self.affected:
             await self.take_down(node)
             files = sorted(node.directory.rglob("data.mdb"))
             for _ in range(self.flips if files else 0):
-                self._flipped += _flip(self.dice.choice(files), self.dice)
+                self._flipped += _flip(self.rng.choice(files), self.rng)
             await self.bring_back(node)
             node.process.may_end()
-        return names(self.struck)
+        return names(self.affected)
 
     async def verify(self) -> str:
         if not self._flipped:
             raise NoEffectError("no files to corrupt")
         did = ", ".join(
             f"{node.name} {'is running' if node.process.is_running else 'refused to start'}"
-            for node in self.struck
+            for node in self.affected
         )
         return f"{self._flipped} bits were flipped; {did}"
 
     async def stop(self) -> None:
-        lost = {node.id: await incarnation_of(self.cluster, node) for node in self.struck}
-        for node in self.struck:
+        lost = {node.id: await incarnation_of(self.cluster, node) for node in self.affected}
+        for node in self.affected:
             await self.take_down(node)
             node.wipe()
             await self.bring_back(node)
         async with asyncio.timeout(BACK_WITHIN_S):
-            for node in self.struck:
+            for node in self.affected:
                 while not await has_rejoined(self.cluster, node, lost[node.id]):
                     await asyncio.sleep(POLL_S)
-        self.struck = []
+        self.affected = []
 
 
-def _flip(path: Path, dice: random.Random) -> int:
+def _flip(path: Path, rng: random.Random) -> int:
     """Flip one bit somewhere in a file; 1 if it is different now."""
     size = path.stat().st_size
     with path.open("r+b") as file:
-        offset = dice.randrange(size)
+        offset = rng.randrange(size)
         file.seek(offset)
         (old,) = file.read(1)
-        new = old ^ (1 << dice.randrange(8))
+        new = old ^ (1 << rng.randrange(8))
         file.seek(offset)
         file.write(bytes((new,)))
     return int(new != old)

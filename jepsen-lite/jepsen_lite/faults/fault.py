@@ -26,20 +26,20 @@ class Fault(ABC):
     name: ClassVar[str]
     summary: ClassVar[str]
     needs: ClassVar[frozenset[Ability]]
-    words: ClassVar[tuple[str, ...]] = ()
+    targets: ClassVar[tuple[str, ...]] = ()
     """The targets allowed in ``NAME:TARGET``; empty if the fault takes none."""
     clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
     """The client libraries that it works with."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
         """If no target is given, each injection picks one at random."""
         self.cluster = cluster
-        self.dice = dice
-        self._word = word
+        self.rng = rng
+        self._target = target
 
-    def word(self) -> str:
+    def target(self) -> str:
         """The target of this injection: the given one, or else a random one."""
-        return self._word or self.dice.choice(self.words)
+        return self._target or self.rng.choice(self.targets)
 
     async def take_down(self, node: Node) -> None:
         """``kill -9`` a node, and keep it down until :meth:`bring_back`."""

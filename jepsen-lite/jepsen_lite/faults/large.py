@@ -34,8 +34,8 @@ class _Large(Fault):
     needs = frozenset()
     clients = ("native",)
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._attempts = itertools.count(1)
         self._work: asyncio.Task[str] | None = None
 
@@ -98,7 +98,7 @@ class LargeTransaction(_Large):
         for txn in (create, refused, update, delete):
             with contextlib.suppress(*([ConflictError] if txn is refused else [])):
                 await ask(txn.commit(ANSWER_WITHIN_S))
-            await asyncio.sleep(self.dice.uniform(0, PAUSE_S))
+            await asyncio.sleep(self.rng.uniform(0, PAUSE_S))
         return f"3 transactions of {len(paths):,} operations were committed"
 
 
@@ -110,10 +110,10 @@ class LargeSession(_Large):
 
     async def attempt(self, store: NativeStore, parent: str) -> str:
         async with self.connected() as owner:
-            owned = await self._fill(owner, parent, self.dice.choice(EPHEMERALS))
+            owned = await self._fill(owner, parent, self.rng.choice(EPHEMERALS))
             if owned < min(EPHEMERALS):
                 return ""
-            if self.dice.random() < 0.5:
+            if self.rng.random() < 0.5:
                 owner.vanish()
         # The order checker compares these reads with the log, so it notices a partial deletion.
         while True:

@@ -21,8 +21,8 @@ class _Crowd(Fault):
     needs = frozenset({Ability.PATHS})
     size: ClassVar[int]
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self.stores: list[Store] = []
         self.done = 0
         self._work: list[asyncio.Task[None]] = []
@@ -92,14 +92,14 @@ class Stampede(_Crowd):
     summary = "open 200 more sessions and reset all client connections every second"
     size = 200
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._breaking: asyncio.Task[None] | None = None
 
     async def start(self) -> list[str]:
-        struck = await super().start()
+        affected = await super().start()
         self._breaking = asyncio.create_task(self._break())
-        return struck
+        return affected
 
     async def _break(self) -> None:
         while True:

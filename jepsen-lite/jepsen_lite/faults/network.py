@@ -16,7 +16,7 @@ from jepsen_lite.faults.targets import choose
 class _BadConditions(Fault):
     """Degrades every peer link to and from the target nodes."""
 
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
     conditions: ClassVar[Conditions]
     """The conditions to impose on those links."""
     counter: ClassVar[str]
@@ -24,13 +24,13 @@ class _BadConditions(Fault):
     done: ClassVar[str]
     """What happened to a message, as a participle."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._paths: list[Path] = []
         self._before = 0
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         pairs = between(names(nodes), names(list(self.cluster.nodes)))
         self._paths = [self.cluster.network.path(*pair) for pair in sorted(pairs)]
         self.cluster.network.lay(self, dict.fromkeys(pairs, self.conditions))
@@ -124,27 +124,27 @@ class Reset(Fault):
     name = "reset"
     summary = "reset peer connections, and client connections that await a reply"
     needs = frozenset({Ability.PATHS})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._breaking: asyncio.Task[None] | None = None
         self._broken = 0
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         self._broken = 0
         self._breaking = asyncio.create_task(self._break(frozenset(names(nodes))))
         return names(nodes)
 
-    async def _break(self, struck: frozenset[str]) -> None:
+    async def _break(self, affected: frozenset[str]) -> None:
         network = self.cluster.network
         while True:
-            network.lay(self, {(name, CLIENTS): CUT for name in struck})
-            await asyncio.sleep(self.dice.uniform(0.01, 0.1))
-            self._broken += network.reset(lambda ends: bool(struck & set(ends)))
+            network.lay(self, {(name, CLIENTS): CUT for name in affected})
+            await asyncio.sleep(self.rng.uniform(0.01, 0.1))
+            self._broken += network.reset(lambda ends: bool(affected & set(ends)))
             network.lay(self, {})
-            await asyncio.sleep(self.dice.uniform(0.1, 1.0))
+            await asyncio.sleep(self.rng.uniform(0.1, 1.0))
 
     async def verify(self) -> str:
         if not self._broken:

@@ -27,8 +27,8 @@ class _Cut(Fault):
 
     needs = frozenset({Ability.PATHS})
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._before: dict[Pair, tuple[int, int]] = {}
 
     @property
@@ -51,10 +51,10 @@ class _Cut(Fault):
                 lost = f"{now_crossed - crossed} bytes"
                 raise NoEffectError(f"{lost} crossed from {pair[0]} to {pair[1]}")
             tried += now_held - held
-        ways = len(self._before)
+        links = len(self._before)
         if not tried and not self._is_any_down():
             raise NoEffectError("no traffic reached the blocked links")
-        return f"no data crossed {ways} links; {tried} frames and connections were blocked"
+        return f"no data crossed {links} links; {tried} frames and connections were blocked"
 
     def _is_any_down(self) -> bool:
         """Whether another fault has silenced a node."""
@@ -75,39 +75,39 @@ class Partition(_Cut):
 
     name = "partition"
     summary = "block links between servers"
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "halves", "bridge", "ring", "one-way")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "halves", "bridge", "ring", "one-way")
 
     async def start(self) -> list[str]:
-        word = self.word()
-        pairs = await self._pairs(word)
+        target = self.target()
+        pairs = await self._pairs(target)
         self.cut(pairs)
         return sorted({f"{a}→{b}" for a, b in pairs})
 
-    async def _pairs(self, word: str) -> set[Pair]:
-        (leader,) = await choose("leader", self.cluster, self.dice)
+    async def _pairs(self, target: str) -> set[Pair]:
+        (leader,) = await choose("leader", self.cluster, self.rng)
         others = [name for name in self.names if name != leader.name]
-        self.dice.shuffle(others)
-        if word == "leader":
+        self.rng.shuffle(others)
+        if target == "leader":
             return between([leader.name], others)
-        if word == "one":
-            (node,) = await choose(word, self.cluster, self.dice)
+        if target == "one":
+            (node,) = await choose(target, self.cluster, self.rng)
             return between([node.name], self.names)
-        if word == "one-way":
+        if target == "one-way":
             from_it = {(leader.name, other) for other in others}
-            return from_it if self.dice.random() < 0.5 else {(b, a) for a, b in from_it}
+            return from_it if self.rng.random() < 0.5 else {(b, a) for a, b in from_it}
         # The leader is never the bridge: a cut between followers alone would block little traffic.
         voters = [node.name for node in self.cluster.voters]
-        pairs = _split(word, [leader.name, *(name for name in others if name in voters)])
+        pairs = _split(target, [leader.name, *(name for name in others if name in voters)])
         # Each observer is on the same side as one of the voters.
-        sides = {name: name if name in voters else self.dice.choice(voters) for name in self.names}
+        sides = {name: name if name in voters else self.rng.choice(voters) for name in self.names}
         return {(a, b) for a in sides for b in sides if (sides[a], sides[b]) in pairs}
 
 
-def _split(word: str, names: list[str]) -> set[Pair]:
+def _split(target: str, names: list[str]) -> set[Pair]:
     at = len(names) // 2
-    if word == "halves":
+    if target == "halves":
         return between(names[:at], names[at:])
-    if word == "ring" and len(names) >= 5:
+    if target == "ring" and len(names) >= 5:
         return _ring(names)
     return between(names[:at], names[at + 1 :])
 
@@ -130,10 +130,10 @@ class ClientPartition(_Cut):
 
     name = "client-partition"
     summary = "block links between clients and servers"
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "majority")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "majority")
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         self.cut(between([CLIENTS], [node.name for node in nodes]))
         return [node.name for node in nodes]
 
@@ -141,8 +141,8 @@ class ClientPartition(_Cut):
 class _Changing(_Cut):
     """A partition that changes while it lasts."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._changing: asyncio.Task[None] | None = None
         self.changes = 0
 
@@ -176,12 +176,12 @@ class Flapping(_Changing):
 
     async def change(self) -> None:
         while True:
-            (node,) = await choose("leader", self.cluster, self.dice)
+            (node,) = await choose("leader", self.cluster, self.rng)
             self.cut(between([node.name], self.names))
-            await asyncio.sleep(self.dice.uniform(0.1, 1.0))
+            await asyncio.sleep(self.rng.uniform(0.1, 1.0))
             self.cut(set())
             self.changes += 1
-            await asyncio.sleep(self.dice.uniform(0.1, 0.8))
+            await asyncio.sleep(self.rng.uniform(0.1, 0.8))
 
 
 class Swizzle(_Changing):
@@ -193,11 +193,11 @@ class Swizzle(_Changing):
     async def change(self) -> None:
         while True:
             gone: list[str] = []
-            victims = names(await choose("majority", self.cluster, self.dice))
+            victims = names(await choose("majority", self.cluster, self.rng))
             for name in victims:
                 await self._become([*gone, name])
                 gone.append(name)
-            self.dice.shuffle(gone)
+            self.rng.shuffle(gone)
             while gone:
                 gone.pop()
                 await self._become(gone)
@@ -205,7 +205,7 @@ class Swizzle(_Changing):
     async def _become(self, gone: list[str]) -> None:
         self.cut(between(gone, self.names))
         self.changes += 1
-        await asyncio.sleep(self.dice.uniform(0.1, 0.6))
+        await asyncio.sleep(self.rng.uniform(0.1, 0.6))
 
 
 class Isolation(Fault):
@@ -214,30 +214,30 @@ class Isolation(Fault):
     name = "isolation"
     summary = "detach containers from all their networks"
     needs = frozenset({Ability.NETWORKS})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "majority")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "minority", "majority")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self._struck: list[tuple[Any, list[str]]] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self._affected: list[tuple[Any, list[str]]] = []
         """Containers, with the networks that they had."""
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         for node in nodes:
             container: Any = node.process
             networks = await asyncio.to_thread(container.networks)
-            self._struck.append((container, networks))
+            self._affected.append((container, networks))
             await asyncio.to_thread(container.disconnect, networks)
         return names(nodes)
 
     async def verify(self) -> str:
-        for container, _ in self._struck:
+        for container, _ in self._affected:
             if left := await asyncio.to_thread(container.networks):
                 raise NoEffectError(f"a server is still attached to {', '.join(left)}")
         return "the container engine reports no attached network"
 
     async def stop(self) -> None:
-        while self._struck:
-            container, networks = self._struck[-1]
+        while self._affected:
+            container, networks = self._affected[-1]
             await asyncio.to_thread(container.connect, networks)
-            self._struck.pop()
+            self._affected.pop()

@@ -8,21 +8,21 @@ from typing import ClassVar
 
 from jepsen_lite.clusters.cluster import Ability, Cluster, Node
 from jepsen_lite.faults.fault import Fault, NoEffectError, names
-from jepsen_lite.faults.targets import WORDS, choose
+from jepsen_lite.faults.targets import TARGETS, choose
 
 
 class _OnNodes(Fault):
     needs = frozenset({Ability.PROCESSES})
-    words: ClassVar[tuple[str, ...]] = WORDS
+    targets: ClassVar[tuple[str, ...]] = TARGETS
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
-        self.struck: list[Node] = []
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
+        self.affected: list[Node] = []
 
     async def choose(self) -> list[Node]:
         """Choose and remember the target nodes of this injection."""
-        self.struck = await choose(self.word(), self.cluster, self.dice)
-        return self.struck
+        self.affected = await choose(self.target(), self.cluster, self.rng)
+        return self.affected
 
 
 class Kill(_OnNodes):
@@ -37,13 +37,13 @@ class Kill(_OnNodes):
         return names(nodes)
 
     async def verify(self) -> str:
-        alive = [node.name for node in self.struck if node.process.is_running]
+        alive = [node.name for node in self.affected if node.process.is_running]
         if alive:
             raise NoEffectError(f"still running: {', '.join(alive)}")
-        return f"killed {', '.join(names(self.struck))}"
+        return f"killed {', '.join(names(self.affected))}"
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)
 
 
@@ -53,20 +53,20 @@ class Pause(_OnNodes):
     name = "pause"
     summary = "pause servers (SIGSTOP), then resume them"
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._starts: dict[str, int] = {}
 
     async def start(self) -> list[str]:
         """A node that another fault keeps down is left alone."""
         nodes = [node for node in await self.choose() if node.process.is_running]
-        self.struck = nodes
+        self.affected = nodes
         self._starts = {node.name: node.process.starts for node in nodes}
         await asyncio.gather(*(node.process.pause() for node in nodes))
         return names(nodes)
 
     async def verify(self) -> str:
-        there = [node for node in self.struck if self._is_the_same(node)]
+        there = [node for node in self.affected if self._is_the_same(node)]
         awake = [node.name for node in there if not node.process.is_paused]
         if awake:
             raise NoEffectError(f"not paused: {', '.join(awake)}")
@@ -79,7 +79,7 @@ class Pause(_OnNodes):
         return node.process.is_running and node.process.starts == self._starts[node.name]
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             node.process.resume()
 
 
@@ -89,8 +89,8 @@ class Restart(_OnNodes):
     name = "restart"
     summary = "restart servers gracefully (SIGTERM), one at a time"
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._starts: dict[str, int] = {}
         self._unclean: list[str] = []
 
@@ -105,12 +105,12 @@ class Restart(_OnNodes):
         return names(nodes)
 
     async def verify(self) -> str:
-        same = [n.name for n in self.struck if n.process.starts == self._starts[n.name]]
+        same = [n.name for n in self.affected if n.process.starts == self._starts[n.name]]
         if same:
             raise NoEffectError(f"not restarted: {', '.join(same)}")
         late = f"; {', '.join(self._unclean)} had to be killed" if self._unclean else ""
-        return f"restarted {', '.join(names(self.struck))}{late}"
+        return f"restarted {', '.join(names(self.affected))}{late}"
 
     async def stop(self) -> None:
-        for node in self.struck:
+        for node in self.affected:
             await self.bring_back(node)

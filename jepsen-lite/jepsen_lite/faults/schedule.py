@@ -48,7 +48,7 @@ class Schedule:
         faults: Sequence[tuple[str, Fault]],
         rhythm: Rhythm,
         writer: Writer,
-        dice: random.Random,
+        rng: random.Random,
         on_problem: Callable[[str], None],
         succeeded: Callable[[], int] = lambda: 0,
     ) -> None:
@@ -56,12 +56,12 @@ class Schedule:
         self._faults = faults
         self._rhythm = rhythm
         self._writer = writer
-        self._dice = dice
+        self._rng = rng
         self._on_problem = on_problem
         self._succeeded = succeeded
         self.active: dict[str, list[str]] = {}
         """The targets of each active fault, by its name."""
-        self.struck = 0
+        self.injections = 0
         self.unproven = [text for text, _ in faults]
         """The faults whose effect has not been verified yet."""
         self.idle = 0
@@ -71,7 +71,7 @@ class Schedule:
     @property
     def was_mostly_idle(self) -> bool:
         """Whether so many injections were idle that the run says little about the faults."""
-        return self.idle > IDLE_TOLERATED and 2 * self.idle >= self.struck
+        return self.idle > IDLE_TOLERATED and 2 * self.idle >= self.injections
 
     async def run_for(self, seconds: float) -> None:
         """Let faults happen for this long; then all are healed."""
@@ -99,7 +99,7 @@ class Schedule:
                     await asyncio.sleep(POLL_S)
 
     def _about(self, seconds: float) -> float:
-        return seconds * self._dice.uniform(0.5, 1.5)
+        return seconds * self._rng.uniform(0.5, 1.5)
 
     async def _once(self, text: str, fault: Fault, lasts_s: float) -> None:
         record = history.Fault(text, [], now_ns())
@@ -117,7 +117,7 @@ class Schedule:
             await self._heal(text, fault)
             record.end_ns = now_ns()
             self._writer.fault(record)
-            self.struck += 1
+            self.injections += 1
 
     async def _proof(self, fault: Fault) -> str:
         """Wait for evidence that the fault took effect, and return it. Raises NoEffectError."""

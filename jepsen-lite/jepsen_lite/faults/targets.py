@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from jepsen_lite.clusters.cluster import Cluster, Node
 
-WORDS: Final = ("one", "leader", "minority", "majority", "all")
+TARGETS: Final = ("one", "leader", "minority", "majority", "all")
 
 
-async def choose(word: str, cluster: Cluster, dice: random.Random) -> list[Node]:
+async def choose(target: str, cluster: Cluster, rng: random.Random) -> list[Node]:
     """Select the nodes for a target. If there is no leader, ``leader`` selects a random voter.
 
     Only ``one`` and ``all`` include observers.
     """
-    nodes = list(cluster.nodes if word in {"one", "all"} else cluster.voters)
-    if word == "leader":
+    nodes = list(cluster.nodes if target in {"one", "all"} else cluster.voters)
+    if target == "leader":
         leader = await cluster.leader()
-        return [leader if leader is not None else dice.choice(nodes)]
+        return [leader if leader is not None else rng.choice(nodes)]
     count = {
         "one": 1,
         "minority": max(1, len(nodes) - cluster.majority),
         "majority": cluster.majority,
         "all": len(nodes),
-    }[word]
-    return dice.sample(nodes, count)
+    }[target]
+    return rng.sample(nodes, count)

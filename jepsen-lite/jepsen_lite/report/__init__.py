@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from jepsen_lite import arguments, history_file
-from jepsen_lite.checking import judged
+from jepsen_lite.checking import check_history
 from jepsen_lite.history_file import HistoryError
 from jepsen_lite.report.page import page
 from jepsen_lite.terminal import warn
@@ -45,7 +45,7 @@ def _of_run(directory: Path) -> str:
 def _of_history(path: Path) -> str:
     """Check a history as ``jepsen-lite check`` does, and return its report."""
     history = history_file.read(path)
-    judgements = judged(history, None, 1)
+    judgements = check_history(history, None, 1)
     result: dict[str, Any] = {
         "verdict": merged(judgement.verdict for judgement in judgements).value,
         "judgements": [judgement.to_json() for judgement in judgements],

@@ -94,8 +94,8 @@ class Stats:
     def errors(self) -> list[tuple[str, int]]:
         """The most frequent errors with their counts. Errors that differ only in numbers are
         merged."""
-        told = (_NUMBER.sub("…", op.error) for op in self.ops if op.error)
-        return Counter(told).most_common(ERRORS_SHOWN)
+        messages = (_NUMBER.sub("…", op.error) for op in self.ops if op.error)
+        return Counter(messages).most_common(ERRORS_SHOWN)
 
     def drawn(self, offending: set[int]) -> dict[str, Any]:
         """What the timeline needs: rows (processes), faults, operations as

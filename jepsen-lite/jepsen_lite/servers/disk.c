@@ -250,7 +250,7 @@ ssize_t pwritev2(int fd, const struct iovec *parts, int count, off_t offset, int
 
 /* --- what the file system says is free --------------------------------------------------------- */
 
-static int told(int result, struct statvfs *found) {
+static int report_space(int result, struct statvfs *found) {
     if (result == 0 && control->is_full) {
         __atomic_add_fetch(&control->refused, 1, __ATOMIC_RELAXED);
         found->f_bavail = found->f_bfree = 0;
@@ -264,7 +264,7 @@ int statvfs(const char *path, struct statvfs *found) {
         return -1;
     int result = fstatvfs64(fd, (struct statvfs64 *)found);
     syscall(SYS_close, fd);
-    return told(result, found);
+    return report_space(result, found);
 }
 
 int statvfs64(const char *path, struct statvfs64 *found) {

@@ -25,8 +25,8 @@ class _Below(Workload):
     active: ClassVar[int] = 3
     uses: ClassVar[int] = 300
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self.keys = Keys(self.active, self.uses)
         self.values = itertools.count(1)
         self.base_path = f"{ROOT}/{self.name}"
@@ -41,7 +41,7 @@ class _Below(Workload):
 
     async def key_for(self, worker: Worker, data: bytes = b"") -> int:
         """Choose a key, and create its znode if necessary. Raises StoreError."""
-        key = self.keys.choose(worker.dice)
+        key = self.keys.choose(worker.rng)
         await self.keys.make(worker.store, key, self.path(key), data)
         return key
 
@@ -55,7 +55,7 @@ class Set(_Below):
 
     async def step(self, worker: Worker) -> None:
         key, store = await self.key_for(worker), worker.store
-        if worker.dice.random() < 0.8:
+        if worker.rng.random() < 0.8:
             value = next(self.values)
             await worker.perform("add", key, value, lambda: self._add(store, key, value))
         else:
@@ -85,9 +85,9 @@ class Counter(_Below):
     summary = "increment counters with compare-and-set and read them"
 
     async def step(self, worker: Worker) -> None:
-        key, store, dice = await self.key_for(worker, b"0"), worker.store, worker.dice
-        if dice.random() < 0.6:
-            delta = dice.randint(1, 5)
+        key, store, rng = await self.key_for(worker, b"0"), worker.store, worker.rng
+        if rng.random() < 0.6:
+            delta = rng.randint(1, 5)
             await worker.perform("add", key, delta, lambda: self._add(store, key, delta))
         else:
             await worker.perform("read", key, None, lambda: self._read(store, key))
@@ -124,7 +124,7 @@ class Queue(_Below):
 
     async def step(self, worker: Worker) -> None:
         key, store = await self.key_for(worker), worker.store
-        if worker.dice.random() < 0.55:
+        if worker.rng.random() < 0.55:
             value = next(self.values)
             await worker.perform("enqueue", key, value, lambda: self._put(store, key, value))
         else:
@@ -170,7 +170,7 @@ class Sequence(_Below):
     async def step(self, worker: Worker) -> None:
         key, store = await self.key_for(worker), worker.store
         op = await worker.perform("create", key, None, lambda: self._create(store, key))
-        if op.is_ok and worker.dice.random() < 0.3:
+        if op.is_ok and worker.rng.random() < 0.3:
             await store.delete(f"{self.path(key)}/s-{op.result:010d}")
 
     async def _create(self, store: Store, key: int) -> Answer:

@@ -60,8 +60,8 @@ class Guarded(Workload):
     locks: ClassVar[int] = 8
     workers = 16
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._base_path = f"{ROOT}/{self.name}"
         self._resources = [Resource() for _ in range(self.locks)]
 
@@ -70,8 +70,8 @@ class Guarded(Workload):
         await store.ensure(self._base_path)
 
     async def step(self, worker: Worker) -> None:
-        lock = worker.dice.randrange(self.locks)
-        if worker.dice.random() >= GONE:
+        lock = worker.rng.randrange(self.locks)
+        if worker.rng.random() >= GONE:
             await self._increment(worker, lock, worker.store)
             return
         store: Any = await worker.open_store()
@@ -92,16 +92,16 @@ class Guarded(Workload):
         )
         if not held:
             return
-        (hold,), dice, resource = held, worker.dice, self._resources[lock]
-        await asyncio.sleep(dice.random() * AWAY_S)
+        (hold,), rng, resource = held, worker.rng, self._resources[lock]
+        await asyncio.sleep(rng.random() * AWAY_S)
         number = resource.read(hold.token)
         if is_lost:
             store.vanish()
-            await asyncio.sleep(dice.uniform(*GONE_TIMEOUTS) * store.session_timeout_s)
+            await asyncio.sleep(rng.uniform(*GONE_TIMEOUTS) * store.session_timeout_s)
         await worker.perform("claim", lock, hold.token, lambda: _claim(hold), store)
         if number is not None:
             await worker.perform(
-                "write", lock, hold.token, lambda: _write(resource, hold.token, number + 1, dice)
+                "write", lock, hold.token, lambda: _write(resource, hold.token, number + 1, rng)
             )
         if not is_lost:
             await worker.perform("release", lock, op.result, lambda: _release(hold))
@@ -120,8 +120,8 @@ async def _claim(hold: Hold) -> Answer:
     return Answer(hold.is_held)
 
 
-async def _write(resource: Resource, token: int, number: int, dice: random.Random) -> Answer:
-    await asyncio.sleep(dice.random() * AWAY_S)
+async def _write(resource: Resource, token: int, number: int, rng: random.Random) -> Answer:
+    await asyncio.sleep(rng.random() * AWAY_S)
     return Answer(resource.write(token, number))
 
 

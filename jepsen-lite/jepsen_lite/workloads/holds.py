@@ -25,8 +25,8 @@ class _Holds(Workload):
     clients = ("native",)
     locks: ClassVar[int] = 3
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._base_path = f"{ROOT}/{self.name}"
 
     def meta(self) -> dict[str, Json]:
@@ -44,19 +44,19 @@ class _Holds(Workload):
         raise NotImplementedError
 
     async def step(self, worker: Worker) -> None:
-        lock = worker.dice.randrange(self.locks)
+        lock = worker.rng.randrange(self.locks)
         held: list[Hold] = []
         op = await worker.perform("acquire", lock, None, lambda: self._acquire(worker, lock, held))
         if not held:
             return
         (hold,) = held
         old = worker.memory.get(str(lock))
-        for _ in range(worker.dice.randint(1, 3)):
+        for _ in range(worker.rng.randint(1, 3)):
             await self._write(worker, lock, hold.guard(), hold.token)
-        if old is not None and worker.dice.random() < 0.3:
+        if old is not None and worker.rng.random() < 0.3:
             await self._write(worker, lock, *old)
-        if worker.dice.random() < 0.1:
-            await asyncio.sleep(worker.dice.random())
+        if worker.rng.random() < 0.1:
+            await asyncio.sleep(worker.rng.random())
         await worker.perform("release", lock, op.result, lambda: self._release(hold))
         worker.memory[str(lock)] = (hold.guard(), hold.token)
 

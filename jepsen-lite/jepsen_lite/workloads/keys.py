@@ -18,9 +18,9 @@ class Keys:
         self._next = active
         self._made: set[int] = set()
 
-    def choose(self, dice: random.Random) -> int:
+    def choose(self, rng: random.Random) -> int:
         """A key for the next operation."""
-        key = dice.choice(list(self._left))
+        key = rng.choice(list(self._left))
         self._left[key] -= 1
         if not self._left[key]:
             del self._left[key]

@@ -40,8 +40,8 @@ class Membership(Workload):
     summary = "read the membership while one client removes, adds and promotes servers"
     needs: ClassVar[frozenset[Ability]] = frozenset({Ability.PROCESSES, Ability.MEMBERS})
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._emptied: set[int] = set()
         """The nodes that were wiped and have certainly not been added since."""
 
@@ -50,7 +50,7 @@ class Membership(Workload):
 
     async def step(self, worker: Worker) -> None:
         is_operator = worker.process % worker.workers == CHANGES
-        if is_operator and worker.dice.random() < MENDS:
+        if is_operator and worker.rng.random() < MENDS:
             await self._change(worker)
         else:
             await worker.perform("read", None, None, lambda: _read(worker.store))
@@ -69,8 +69,8 @@ class Membership(Workload):
         """Restore a missing voter, or occasionally remove one if none is missing."""
         if await self._mend(worker) or self.nodes <= VOTERS_MIN:
             return
-        if worker.dice.random() < REMOVES:
-            await self._ask(worker, "remove", worker.dice.randint(1, self.nodes))
+        if worker.rng.random() < REMOVES:
+            await self._ask(worker, "remove", worker.rng.randint(1, self.nodes))
 
     async def _mend(self, worker: Worker) -> bool:
         """Add or promote one node that is not a voter. Returns False if all are voters."""

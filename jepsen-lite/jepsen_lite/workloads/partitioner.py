@@ -55,7 +55,7 @@ class _Member:
                 await asyncio.sleep(WRITE_EVERY_S)
         finally:
             # The next owner must wait for this clean-up, unless the session ends.
-            await asyncio.sleep(self._worker.dice.uniform(0, CLEAN_UP_S))
+            await asyncio.sleep(self._worker.rng.uniform(0, CLEAN_UP_S))
             is_alive = partial(self._has_session, session)
             await recorder.perform(process, store, "claim", key, token, is_alive)
             self._waiting_since_ns[key] = now_ns()
@@ -72,8 +72,8 @@ class Partitions(RecipeWorkload):
     summary = "a partitioner, which must give each partition to one member at a time"
     workers = 5
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._numbers = itertools.count(1)
         self._members: dict[Store, _Member] = {}
 
@@ -81,7 +81,7 @@ class Partitions(RecipeWorkload):
         return _Member(self, worker, store, f"member-{next(self._numbers)}")
 
     async def step(self, worker: Worker) -> None:
-        stays_s = worker.dice.uniform(0, STAYS_S)
+        stays_s = worker.rng.uniform(0, STAYS_S)
         if recipes.crashes(worker):
             async with recipes.doomed_store(worker) as store:
                 member = self._join(worker, store)
@@ -92,7 +92,7 @@ class Partitions(RecipeWorkload):
                 finally:
                     await member.stop()
             return
-        if worker.store in self._members and worker.dice.random() < 0.5:
+        if worker.store in self._members and worker.rng.random() < 0.5:
             await self._members[worker.store].stop()
             del self._members[worker.store]
         if worker.store not in self._members:

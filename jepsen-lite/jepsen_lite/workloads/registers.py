@@ -25,8 +25,8 @@ class _Keys(Workload):
 
     active: ClassVar[int] = 5
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self.keys = Keys(self.active, OPERATIONS_PER_KEY)
         self._values = itertools.count(1)
 
@@ -68,9 +68,9 @@ class Register(_Keys):
     summary = "reads and writes of unique values"
 
     async def step(self, worker: Worker) -> None:
-        key, store = self.keys.choose(worker.dice), worker.store
+        key, store = self.keys.choose(worker.rng), worker.store
         is_reader = worker.process % worker.workers % READERS == 0
-        if is_reader or worker.dice.random() < 0.3:
+        if is_reader or worker.rng.random() < 0.3:
             await worker.perform("read", key, None, lambda: _read(store, key))
         else:
             value = next(self._values)
@@ -85,15 +85,15 @@ class CasRegister(_Keys):
     summary = "reads, writes and compare-and-set of five values"
 
     async def step(self, worker: Worker) -> None:
-        key, store, dice = self.keys.choose(worker.dice), worker.store, worker.dice
-        new = dice.randrange(SMALL_VALUES)
-        turn = dice.random()
+        key, store, rng = self.keys.choose(worker.rng), worker.store, worker.rng
+        new = rng.randrange(SMALL_VALUES)
+        turn = rng.random()
         if turn < 0.4:
             await worker.perform("read", key, None, lambda: _read(store, key))
         elif turn < 0.6:
             await worker.perform("write", key, new, lambda: _put(store, key, str(new).encode()))
         else:
-            old = dice.randrange(SMALL_VALUES)
+            old = rng.randrange(SMALL_VALUES)
             await worker.perform("cas", key, [old, new], lambda: self._cas(store, key, old, new))
 
     @staticmethod
@@ -118,9 +118,9 @@ class VersionedRegister(_Keys):
     summary = "sets, conditional sets, creates and deletes, checked by znode version"
 
     async def step(self, worker: Worker) -> None:
-        key, store, dice = self.keys.choose(worker.dice), worker.store, worker.dice
+        key, store, rng = self.keys.choose(worker.rng), worker.store, worker.rng
         seen: dict[int, int] = worker.memory.setdefault("versions", {})
-        value, turn = next(self._values), dice.random()
+        value, turn = next(self._values), rng.random()
         if turn < 0.4:
             op = await worker.perform("read", key, None, lambda: self._look(store, key))
             if op.is_ok and op.result:

@@ -34,8 +34,8 @@ class Sessions(Workload):
     clients = ("native",)
     summary = "sessions that close or expire, and their ephemeral znodes"
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._numbers = itertools.count(1)
 
     def meta(self) -> dict[str, Json]:
@@ -51,14 +51,14 @@ class Sessions(Workload):
         assert isinstance(store, NativeStore)
         session = store.session_id
         self._note_open(worker, store, session, begun_ns)
-        told: list[ConnectionState] = []
-        store.client.on_state(told.append)
+        states: list[ConnectionState] = []
+        store.client.on_state(states.append)
         path = f"{BASE_PATH}/{next(self._numbers)}"
         try:
             await self._live(worker, store, path, begun_ns)
-            if ConnectionState.EXPIRED in told or store.session_id not in {0, session}:
+            if ConnectionState.EXPIRED in states or store.session_id not in {0, session}:
                 self._note(worker, "expired", session, now_ns(), None)
-            elif worker.dice.random() < 0.5:
+            elif worker.rng.random() < 0.5:
                 await worker.perform("close", None, None, lambda: self._close(store), store)
             else:
                 self._note(worker, "gone", session, now_ns(), None)
@@ -73,14 +73,14 @@ class Sessions(Workload):
         session = store.session_id
         op = await worker.perform("ephemeral", path, None, lambda: self._create(store, path), store)
         # Some sessions outlive their timeout, to test that contact keeps them alive.
-        timeouts = LONG_LIFE if worker.dice.random() < LONG_LIVED else SHORT_LIFE
+        timeouts = LONG_LIFE if worker.rng.random() < LONG_LIVED else SHORT_LIFE
         loop = asyncio.get_running_loop()
-        until_s = loop.time() + worker.dice.random() * timeouts * store.session_timeout_s
+        until_s = loop.time() + worker.rng.random() * timeouts * store.session_timeout_s
         is_created = op.is_ok
         while is_created and loop.time() < until_s and store.session_id == session:
             op = await worker.perform("contact", None, None, lambda: self._contact(store), store)
             await self._look(worker, path)
-            await asyncio.sleep(worker.dice.random() * LOOK_EVERY_S)
+            await asyncio.sleep(worker.rng.random() * LOOK_EVERY_S)
         if op.session not in {0, session}:  # It expired, and the client opened another.
             self._note_open(worker, store, op.session, begun_ns)
 

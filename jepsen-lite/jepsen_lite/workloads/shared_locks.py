@@ -38,9 +38,9 @@ class _SharedLocks(RecipeWorkload):
     def lock(self, store: Store, key: str, mode: str | None) -> BaseLock[Hold]:
         """The recipe's object."""
 
-    def mode(self, dice: random.Random) -> str | None:
+    def mode(self, rng: random.Random) -> str | None:
         """The mode of the next acquisition."""
-        return dice.choice([mode for mode, count in self.capacity.items() for _ in range(count)])
+        return rng.choice([mode for mode, count in self.capacity.items() for _ in range(count)])
 
     async def step(self, worker: Worker) -> None:
         if recipes.crashes(worker):
@@ -48,23 +48,23 @@ class _SharedLocks(RecipeWorkload):
                 if hold := await self._acquire(worker, store, STALLED):
                     await recipes.outlive_session(worker, store, STALLED, hold.token, hold)
             return
-        key = STALLED if worker.dice.random() < 0.15 else BUSY
+        key = STALLED if worker.rng.random() < 0.15 else BUSY
         if not (hold := await self._acquire(worker, worker.store, key)):
             return
         write = partial(self.guarded_write, worker.store, hold)
-        for _ in range(worker.dice.randint(1, 2)):
-            await asyncio.sleep(worker.dice.uniform(0, HOLD_S))
+        for _ in range(worker.rng.randint(1, 2)):
+            await asyncio.sleep(worker.rng.uniform(0, HOLD_S))
             await worker.perform("write", key, hold.token, write)
         await recipes.claim(worker, key, hold.token, hold)
         await recipes.release(worker, key, hold.token, hold)
-        if worker.dice.random() < 0.2:
+        if worker.rng.random() < 0.2:
             await worker.perform("write", key, hold.token, write)
 
     async def _acquire(self, worker: Worker, store: Store, key: str) -> Hold | None:
-        mode, held = self.mode(worker.dice), list[Hold]()
+        mode, held = self.mode(worker.rng), list[Hold]()
 
         async def acquire() -> Answer:
-            held.append(await ask(self.lock(store, key, mode).acquire(worker.dice.choice(WAITS_S))))
+            held.append(await ask(self.lock(store, key, mode).acquire(worker.rng.choice(WAITS_S))))
             return Answer(held[0].token)
 
         await worker.perform("acquire", key, mode, acquire, store)

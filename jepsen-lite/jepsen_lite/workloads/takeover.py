@@ -42,7 +42,7 @@ class Takeover(RecipeWorkload):
         return {"guard": "current"}
 
     async def step(self, worker: Worker) -> None:
-        key = worker.dice.choice(ELECTIONS)
+        key = worker.rng.choice(ELECTIONS)
         if worker.process % worker.workers == 0:
             await self._crash(worker, key)
         elif hold := await self._lead(worker, worker.store, key):
@@ -71,7 +71,7 @@ class Takeover(RecipeWorkload):
         if not held:
             return None
         (hold,) = held
-        for _ in range(worker.dice.randint(1, 3)):
+        for _ in range(worker.rng.randint(1, 3)):
             await self._write(worker, store, key, hold)
             await claim(worker, key, hold.token, hold)
         return hold

@@ -24,8 +24,8 @@ OPENING_BALANCE: Final = 100
 class _Optimistic(Workload):
     """Transactions that commit only if their reads are still current: strictly serializable."""
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self.base_path = f"{ROOT}/{self.name}"
 
     def path(self, key: int) -> str:
@@ -61,17 +61,17 @@ class Append(_Optimistic):
     active: ClassVar[int] = 8
     uses: ClassVar[int] = 60
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._keys = Keys(self.active, self.uses)
         self._values = itertools.count(1)
 
     async def step(self, worker: Worker) -> None:
-        dice, txn = worker.dice, []
-        for _ in range(dice.randint(1, 3)):
-            key = self._keys.choose(dice)
+        rng, txn = worker.rng, []
+        for _ in range(rng.randint(1, 3)):
+            key = self._keys.choose(rng)
             await self._keys.make(worker.store, key, self.path(key), b"[]")
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 txn.append(["r", key, None])
             else:
                 txn.append(["append", key, next(self._values)])
@@ -121,14 +121,14 @@ class Bank(_Optimistic):
             await store.ensure(self.path(account), str(OPENING_BALANCE).encode())
 
     async def step(self, worker: Worker) -> None:
-        dice, store = worker.dice, worker.store
-        if dice.random() < 0.4:
+        rng, store = worker.rng, worker.store
+        if rng.random() < 0.4:
             await worker.perform(
                 "read", None, None, lambda: self.retried(lambda: self._read(store))
             )
         else:
-            source, target = dice.sample(range(ACCOUNTS), 2)
-            order = {"from": source, "to": target, "amount": dice.randint(1, 5)}
+            source, target = rng.sample(range(ACCOUNTS), 2)
+            order = {"from": source, "to": target, "amount": rng.randint(1, 5)}
             await worker.perform(
                 "transfer", None, order, lambda: self.retried(lambda: self._transfer(store, order))
             )

@@ -80,8 +80,8 @@ class TreeCaches(RecipeWorkload):
     workers = 6
     local_ops = frozenset({"read"})
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._numbers = itertools.count(1)
         self._readers: dict[Store, _Reader] = {}
 
@@ -89,7 +89,7 @@ class TreeCaches(RecipeWorkload):
         if worker.process % worker.workers % 2:
             await self._write(worker)
             return
-        reader, turn = self._readers.get(worker.store), worker.dice.random()
+        reader, turn = self._readers.get(worker.store), worker.rng.random()
         if reader is None:
             reader = _Reader(worker, f"cache {next(self._numbers)}")
             await ask(reader.cache.start())
@@ -105,7 +105,7 @@ class TreeCaches(RecipeWorkload):
     async def _write(self, worker: Worker) -> None:
         root = await worker.store.get(BASE_PATH)
         old: dict[str, str] = json.loads(root.data or b"{}")
-        new = self._changed(old, worker.dice)
+        new = self._changed(old, worker.rng)
         txn = client_of(worker.store).transaction()
         txn.set(BASE_PATH, json.dumps(new).encode(), version=root.version)
         for path in reversed(PATHS):
@@ -127,11 +127,11 @@ class TreeCaches(RecipeWorkload):
 
         await worker.perform("write", None, {"version": root.version + 1, "tree": new}, commit)
 
-    def _changed(self, old: dict[str, str], dice: random.Random) -> dict[str, str]:
+    def _changed(self, old: dict[str, str], rng: random.Random) -> dict[str, str]:
         """Delete a few subtrees, or write a few znodes and create their ancestors."""
         new = dict(old)
-        for path in dice.sample(PATHS, dice.randint(1, 3)):
-            if dice.random() < 0.3:
+        for path in rng.sample(PATHS, rng.randint(1, 3)):
+            if rng.random() < 0.3:
                 new = {each: data for each, data in new.items() if not each.startswith(path)}
             else:
                 data = str(next(self._numbers))

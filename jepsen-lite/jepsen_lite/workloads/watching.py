@@ -34,8 +34,8 @@ class Watch(Workload):
     clients = ("native",)
     summary = "watch streams, which must deliver every write"
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._values = itertools.count(1)
         self._ids = itertools.count(1)
 
@@ -58,8 +58,8 @@ class Watch(Workload):
     # --- writers --------------------------------------------------------------------------------
 
     async def _write(self, worker: Worker) -> None:
-        path, store = f"{BASE_PATH}/{worker.dice.randrange(NODES)}", worker.store
-        value, turn = str(next(self._values)), worker.dice.random()
+        path, store = f"{BASE_PATH}/{worker.rng.randrange(NODES)}", worker.store
+        value, turn = str(next(self._values)), worker.rng.random()
         if turn < 0.15:
             await worker.perform("delete", path, None, lambda: self._delete(store, path))
         elif turn < 0.4:
@@ -90,7 +90,7 @@ class Watch(Workload):
             async with asyncio.timeout(EVENT_WITHIN_S):
                 self._heard(worker, await ask(anext(stream)))
         self._drain(worker, stream)
-        if worker.dice.random() < 0.2:
+        if worker.rng.random() < 0.2:
             await self._read(worker)
 
     async def _open(self, worker: Worker) -> None:

@@ -34,8 +34,8 @@ class Jobs(RecipeWorkload):
     name = model = "work-queue"
     summary = "a work queue, whose items must each be acknowledged exactly once"
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._items = itertools.count(1)
         self._effects = f"{self.base_path}/effects"
 
@@ -56,9 +56,9 @@ class Jobs(RecipeWorkload):
             async with recipes.doomed_store(worker) as store:
                 if job := await self._get(worker, self._queue(store)):
                     await recipes.outlive_session(worker, store, None, _delivery(job), job)
-        elif worker.dice.random() < PUTS:
+        elif worker.rng.random() < PUTS:
             item = str(next(self._items))
-            await worker.perform("put", None, item, partial(_put, queue, item, worker.dice))
+            await worker.perform("put", None, item, partial(_put, queue, item, worker.rng))
         elif job := await self._get(worker, queue):
             await self._consume(worker, job)
 
@@ -76,13 +76,13 @@ class Jobs(RecipeWorkload):
         return jobs[0] if jobs else None
 
     async def _consume(self, worker: Worker, job: Job) -> None:
-        await asyncio.sleep(worker.dice.uniform(0, WORK_S))
+        await asyncio.sleep(worker.rng.uniform(0, WORK_S))
         await recipes.claim(worker, None, _delivery(job), job)
-        turn = worker.dice.random()
+        turn = worker.rng.random()
         if turn < 0.1:
             await recipes.release(worker, None, _delivery(job), job)
         elif turn < 0.2:
-            await worker.perform("release", None, _delivery(job), partial(_retry, job, worker.dice))
+            await worker.perform("release", None, _delivery(job), partial(_retry, job, worker.rng))
         else:
             await self._ack(worker, job)
 
@@ -124,15 +124,15 @@ def _delivery(job: Job) -> Json:
     return {"item": job.data.decode(), "token": job.token}
 
 
-def _delay_s(dice: random.Random) -> float:
-    return dice.uniform(0, DELAY_S) if dice.random() < 0.2 else 0.0
+def _delay_s(rng: random.Random) -> float:
+    return rng.uniform(0, DELAY_S) if rng.random() < 0.2 else 0.0
 
 
-async def _put(queue: WorkQueue, item: str, dice: random.Random) -> Answer:
-    await ask(queue.put(item.encode(), priority=dice.choice((10, 100)), delay_s=_delay_s(dice)))
+async def _put(queue: WorkQueue, item: str, rng: random.Random) -> Answer:
+    await ask(queue.put(item.encode(), priority=rng.choice((10, 100)), delay_s=_delay_s(rng)))
     return Answer()
 
 
-async def _retry(job: Job, dice: random.Random) -> Answer:
-    await ask(job.retry(_delay_s(dice)))
+async def _retry(job: Job, rng: random.Random) -> Answer:
+    await ask(job.retry(_delay_s(rng)))
     return Answer()

@@ -30,7 +30,7 @@ class Worker:
 
     process: int
     store: Store
-    dice: random.Random
+    rng: random.Random
     recorder: Recorder
     workers: int
     open_store: Callable[[], Awaitable[Store]]
@@ -74,8 +74,8 @@ class Workload(ABC):
     cluster: Cluster
     """Set by the run. It can do what ``needs`` names."""
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        self.dice = dice
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        self.rng = rng
         self.nodes = nodes
         self.worker_count = workers
 
