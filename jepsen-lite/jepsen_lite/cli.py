@@ -68,7 +68,7 @@ Handler = Callable[[argparse.Namespace], int]
 
 
 def say(text: str) -> None:
-    """A line for people or scripts."""
+    """Write a line to standard output and flush it."""
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 
@@ -77,7 +77,7 @@ def say(text: str) -> None:
 
 
 def settings_of(options: argparse.Namespace, workload: str, faults: Sequence[str]) -> Settings:
-    """What is asked for on the command line."""
+    """Build a run's settings from the command-line options."""
     names = {field.name for field in dataclasses.fields(Settings)}
     values = {name: value for name, value in vars(options).items() if name in names}
     server = dict(options.server)
@@ -122,11 +122,11 @@ def _execute(kind: type[Run], settings: Settings, *, as_json: bool) -> int:
     finally:
         progress.end()
     report.write(result.directory)
-    say(json.dumps(result.to_json()) if as_json else _told(result))
+    say(json.dumps(result.to_json()) if as_json else _format_result(result))
     return result.verdict.exit_code
 
 
-def _told(result: Result) -> str:
+def _format_result(result: Result) -> str:
     lines = app_summary.lines(result) if result.settings.app else _workload_summary(result)
     lines += [f"report: {result.directory / report.REPORT}", f"rerun: {result.settings.command()}"]
     return "\n".join(map(escaped, lines))
@@ -139,7 +139,7 @@ def _workload_summary(result: Result) -> list[str]:
     lines += explanation.timeline() if explanation else []
     for judgement in result.judgements:
         lines.append(f"  {judgement.checker}: {judgement.summary}")
-        if judgement.checker == "run":  # A server that exited is news beside any other violation.
+        if judgement.checker == "run":  # Show a server exit even beside other violations.
             lines += [f"    {finding.sentence}" for finding in judgement.findings]
         lines += [f"    inconclusive: {reason}" for reason in judgement.reasons]
     figures = result.figures
@@ -159,7 +159,7 @@ def _workload_summary(result: Result) -> list[str]:
 
 def _list(options: argparse.Namespace) -> int:
     workloads = {name: kind.summary for name, kind in WORKLOADS.items()}
-    faults = {name: (kind.summary, kind.words) for name, kind in FAULTS.items()}
+    faults = {name: (kind.summary, kind.targets) for name, kind in FAULTS.items()}
     faults |= {name: (kind.summary, app_faults.TARGETS) for name, kind in app_faults.KINDS.items()}
     if options.json:
         say(
@@ -177,11 +177,11 @@ def _list(options: argparse.Namespace) -> int:
     for name, summary in workloads.items():
         say(f"  {name:18} {summary}")
     say("\nFaults (--faults NAME[:TARGET],…)")
-    for name, (summary, words) in faults.items():
-        say(f"  {name:18} {summary}" + (f" [{', '.join(words)}]" if words else ""))
+    for name, (summary, targets) in faults.items():
+        say(f"  {name:18} {summary}" + (f" [{', '.join(targets)}]" if targets else ""))
     say("\nScenarios (run NAME)")
-    for name, (workload, struck) in SCENARIOS.items():
-        say(f"  {name:22} {workload} × {' + '.join(struck)}")
+    for name, (workload, fault_names) in SCENARIOS.items():
+        say(f"  {name:22} {workload} × {' + '.join(fault_names)}")
     say(f"\nClusters (--cluster): {', '.join(CLUSTERS)}")
     return 0
 
@@ -223,7 +223,7 @@ def _matrix(options: argparse.Namespace) -> int:
     def tell(cell: Cell, row: dict[str, Any]) -> None:
         ended.append(cell)
         board.clear()
-        say(json.dumps(row) if options.json else escaped(_told_row(cell, row)))
+        say(json.dumps(row) if options.json else escaped(_format_row(cell, row)))
 
     try:
         matrix.go(
@@ -241,7 +241,7 @@ def _matrix(options: argparse.Namespace) -> int:
     return 0
 
 
-def _told_row(cell: Cell, row: dict[str, Any]) -> str:
+def _format_row(cell: Cell, row: dict[str, Any]) -> str:
     why = f"  {row['why'][0]}" if row["why"] else ""
     gap_s = row.get("longest_gap_s", 0)
     return f"{row['verdict']:8} {cell.name}: {row.get('ok', 0):,} ok, gap {gap_s} s{why}"
@@ -326,7 +326,7 @@ def main(words: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="backslashreplace")
     options = parser().parse_args(words)
     handler: Handler = options.handler
-    # That sessions are lost is what this is about: the history says so, not the terminal.
+    # Lost sessions are expected here and recorded in the history, so do not log them.
     logging.getLogger("coord_client").setLevel(logging.CRITICAL)
     try:
         return handler(options)

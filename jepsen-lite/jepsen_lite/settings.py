@@ -1,4 +1,4 @@
-"""What a run is asked to do: the identity of a run, as plain data."""
+"""The settings of a run, as plain data."""
 
 from __future__ import annotations
 
@@ -16,12 +16,13 @@ class Settings:
     faults: tuple[str, ...] = ()
     cluster: str = "local"
     client: str = ""
-    """Empty: the cluster's own."""
+    """The client library; empty for the cluster's default."""
     nodes: int = 3
     time_s: float = 60.0
     ok: int = 0
-    """Go on until so many operations have succeeded and every fault has struck, STRETCH_MAX times
-    as long at most: what a slow machine needs to prove as much as a fast one."""
+    """If not 0, extend the run until this many operations have succeeded and every fault is
+    verified, up to STRETCH_MAX times ``time_s``. A slow machine then tests as much as a fast
+    one."""
     rate: float = 500.0
     workers: int = 0
     """0: as many as the workload wants."""
@@ -64,17 +65,17 @@ class Settings:
         return paths if self.tls or any(paths) else None
 
     def to_json(self) -> dict[str, Any]:
-        """For the history and the report."""
+        """The settings without the credentials, for the history and the report."""
         public = {name: value for name, value in asdict(self).items() if name != "credentials"}
         return {**public, "faults": list(self.faults), "out": str(self.out)}
 
     def command(self) -> str:
-        """How to run this again."""
+        """The command line that repeats this run."""
         subject = ["--app", self.app] if self.app else ["--workload", self.workload]
-        words = ["jepsen-lite", "run", *subject]
+        argv = ["jepsen-lite", "run", *subject]
         defaults = Settings(self.workload)
         if self.faults:
-            words += ["--faults", ",".join(self.faults)]
+            argv += ["--faults", ",".join(self.faults)]
         for name in (
             "copies",
             "cluster",
@@ -96,17 +97,17 @@ class Settings:
         ):
             value = getattr(self, name)
             if value != getattr(defaults, name):
-                words += [
+                argv += [
                     f"--{name.replace('_', '-')}",
                     f"{value:g}" if isinstance(value, float) else str(value),
                 ]
         if self.tls:
-            words.append("--tls")
-        words += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
+            argv.append("--tls")
+        argv += ["--time", f"{self.time_s:g}", "--seed", str(self.seed)]
         for name in ("lasts", "rests", "session_timeout", "request_timeout", "app_timeout"):
             value = getattr(self, f"{name}_s")
             if value != getattr(defaults, f"{name}_s"):
-                words += [f"--{name.replace('_', '-')}", f"{value:g}"]
+                argv += [f"--{name.replace('_', '-')}", f"{value:g}"]
         for key, value in self.server.items():
-            words += ["--set", f"{key}={value}"]
-        return shlex.join(words)
+            argv += ["--set", f"{key}={value}"]
+        return shlex.join(argv)

@@ -34,24 +34,24 @@ class _Writes:
 
 @dataclass(slots=True)
 class _Watch:
-    """One watch as its process heard it. ``told``: everything up to here is known."""
+    """One watch as its client saw it, with the revision up to which it has delivered changes."""
 
     op: Op
     path: str
     mode: str
-    told: int
+    reached: int
     newest: int = UNKNOWN_REVISION
     shown: int = UNKNOWN_REVISION
     """The greatest revision that an answer has shown too early."""
     owed: list[int] = field(default_factory=list)
-    """Revisions of acknowledged changes that it must tell, in order."""
+    """The sorted revisions of the acknowledged changes that the watch must deliver."""
     writes: dict[int, Op] = field(default_factory=dict)
     """A write at each of these revisions."""
     last: Op | None = None
-    """The event or bookmark that last raised ``told``."""
+    """The event or bookmark that last advanced the watch's revision."""
 
     def wants(self, kind: str, path: str) -> bool:
-        """Whether a change belongs to it."""
+        """Whether the watch covers this change."""
         if self.mode == "recursive":
             return path == self.path or path.startswith(self.path.rstrip("/") + "/")
         if path == self.path:
@@ -60,13 +60,13 @@ class _Watch:
         return self.mode == "children" and parent == self.path and kind != "data"
 
     def owed_after(self, revision: int) -> int | None:
-        """The first revision owed after this one."""
+        """The first revision after ``revision`` that the watch must deliver."""
         at = bisect_right(self.owed, revision)
         return self.owed[at] if at < len(self.owed) else None
 
 
 def check(history: History) -> Judgement:
-    """Whether each watch was told what happened."""
+    """Whether each watch delivered exactly the changes that it covers."""
     judgement = Judgement("watches")
     writes = _collect(history)
     watches: dict[Any, _Watch] = {}
@@ -90,7 +90,7 @@ def check(history: History) -> Judgement:
 
 
 def _heard_at(op: Op) -> tuple[int, int]:
-    """The order in which a process hears: by end, then as in the history."""
+    """The sort key for the order of arrival: completion time, then position in the history."""
     return op.end_ns, op.id
 
 
@@ -113,12 +113,12 @@ def _collect(history: History) -> _Writes:
 
 def _open(op: Op, writes: _Writes) -> _Watch:
     since = op.value.get("since")
-    told = op.result if since is None else since
-    watch = _Watch(op, str(op.key), op.value.get("mode", "node"), told)
+    reached = op.result if since is None else since
+    watch = _Watch(op, str(op.key), op.value.get("mode", "node"), reached)
     watch.writes = {
         revision: write
         for revision, changes in writes.at.items()
-        if revision > told
+        if revision > reached
         for kind, path, _, write in changes
         if watch.wants(kind, path)
     }
@@ -144,10 +144,10 @@ def _write(op: Op) -> str:
 
 
 def _answered(judgement: Judgement, watch: _Watch, op: Op) -> None:
-    """An answer that shows a revision came to the process of a watch."""
+    """Check that a reply to the watch's client did not overtake an event that it reflects."""
     if op.process != watch.op.process or op.invoke_ns < watch.op.end_ns:
         return
-    owed = watch.owed_after(max(watch.told, watch.shown))
+    owed = watch.owed_after(max(watch.reached, watch.shown))
     if owed is not None and owed <= op.revision:
         write = watch.writes[owed]
         sentence = (
@@ -169,27 +169,27 @@ def _hear(judgement: Judgement, watches: dict[Any, _Watch], writes: _Writes, op:
         _skipped(judgement, watch, op, revision + 1)
         if revision < watch.newest:
             _report_old(judgement, "ordered", watch, op)
-        if revision > watch.told:
-            watch.told, watch.last = revision, op
+        if revision > watch.reached:
+            watch.reached, watch.last = revision, op
         return
-    if revision <= max(watch.newest, watch.told):
+    if revision <= max(watch.newest, watch.reached):
         _report_old(judgement, "unique" if revision == watch.newest else "ordered", watch, op)
         return
     _skipped(judgement, watch, op, revision)
-    watch.newest = watch.told = revision
+    watch.newest = watch.reached = revision
     watch.last = op
     _check_content(judgement, watch, writes, op, revision, changes)
 
 
 def _report_old(judgement: Judgement, rule: str, watch: _Watch, op: Op) -> None:
-    why = f"that watch had already reached revision {watch.told}"
+    why = f"that watch had already reached revision {watch.reached}"
     if rule == "unique":
         why = "that watch had already delivered this revision"
     judgement.add(rule, f"{_received(watch, op)}, but {why}", op.id, (watch.last or watch.op).id)
 
 
 def _skipped(judgement: Judgement, watch: _Watch, op: Op, revision: int) -> None:
-    owed = watch.owed_after(watch.told)
+    owed = watch.owed_after(watch.reached)
     if owed is not None and owed < revision:
         write = watch.writes[owed]
         sentence = f"{_received(watch, op)}, but should first have received {_write(write)}"
@@ -204,11 +204,11 @@ def _check_content(
     revision: int,
     changes: list[list[Json]],
 ) -> None:
-    """Each change was wanted and made by somebody; none of the revision's is missing."""
+    """Check that an event has exactly the changes of its revision that the watch covers."""
     known = {(kind, path): (value, by) for kind, path, value, by in writes.at.get(revision, ())}
-    told = set()
+    delivered = set()
     for kind, path, value in changes:
-        told.add((kind, path))
+        delivered.add((kind, path))
         if not watch.wants(kind, path):
             sentence = f"{_received(watch, op, _change(kind, path))}, which does not cover it"
             judgement.add("filter", sentence, op.id, watch.op.id)
@@ -224,7 +224,7 @@ def _check_content(
             sentence = f"{_received(watch, op, _change(kind, path))}, but {why}"
             judgement.add("phantom", sentence, op.id, *ids)
     for (kind, path), (_, by) in known.items():
-        if watch.wants(kind, path) and (kind, path) not in told:
+        if watch.wants(kind, path) and (kind, path) not in delivered:
             sentence = f"{_received(watch, op)}, but it should have included {_write(by)}"
             judgement.add("atomic", sentence, op.id, by.id)
 

@@ -1,4 +1,4 @@
-"""Servers of other systems on this machine: what the tool itself can be checked with."""
+"""The base of the local ZooKeeper and etcd clusters, which serve to validate jepsen-lite itself."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class PeerCluster(Cluster):
 
     def __init__(self, work_dir: Path, count: int, *, seed: int, first_port: int) -> None:
         self.network = NetworkState()
-        self._dice = random.Random(f"{seed}/weather")
+        self._rng = random.Random(f"{seed}/weather")
         self.ports = ports.free_ports(first_port)
         self._proxies: list[tuple[Proxy, int]] = []
         self.servers = tuple(
@@ -58,9 +58,9 @@ class PeerCluster(Cluster):
         return PeerNode(number, work_dir, next(self.ports))
 
     def proxy(self, source: str | None, destination: str, target: tuple[str, int]) -> int:
-        """The port of a proxy; ``source`` None: whichever of our servers dials."""
+        """Create a proxy and return its port. Without ``source``, it looks up who connects."""
         dialler = source if source is not None else self._dialler
-        proxy = Proxy(self.network, destination, target, dialler, framing=None, dice=self._dice)
+        proxy = Proxy(self.network, destination, target, dialler, framing=None, rng=self._rng)
         port = next(self.ports)
         self._proxies.append((proxy, port))
         return port

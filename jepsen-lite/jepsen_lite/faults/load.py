@@ -1,4 +1,4 @@
-"""Too much: floods of writes, crowds of clients that come back at one moment."""
+"""Load faults: floods of writes, and many clients that reconnect at once."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ FIRST_WORKER = 10_000
 
 
 class _Crowd(Fault):
-    """Clients of its own, whose requests are recorded like all others."""
+    """A fault that opens additional clients, whose requests are recorded like all others."""
 
     needs = frozenset({Ability.PATHS})
     size: ClassVar[int]
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self.stores: list[Store] = []
         self.done = 0
         self._work: list[asyncio.Task[None]] = []
@@ -42,7 +42,7 @@ class _Crowd(Fault):
         await self.act(store, number)
 
     async def act(self, store: Store, number: int) -> None:
-        """What each of the crowd does, until cancelled."""
+        """Run one client's load until cancelled. By default the client stays idle."""
 
     async def stop(self) -> None:
         for task in self._work:
@@ -92,14 +92,14 @@ class Stampede(_Crowd):
     summary = "open 200 more sessions and reset all client connections every second"
     size = 200
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._breaking: asyncio.Task[None] | None = None
 
     async def start(self) -> list[str]:
-        struck = await super().start()
+        affected = await super().start()
         self._breaking = asyncio.create_task(self._break())
-        return struck
+        return affected
 
     async def _break(self) -> None:
         while True:

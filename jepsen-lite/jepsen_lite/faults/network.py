@@ -1,4 +1,4 @@
-"""Faults of the network short of a partition: slow, lossy, confused, broken connections."""
+"""Network faults other than partitions: delay, loss, duplication, reordering and resets."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from jepsen_lite.faults.targets import choose
 
 
 class _BadConditions(Fault):
-    """Bad conditions on every way between some nodes and the others."""
+    """Degrades every peer link to and from the target nodes."""
 
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
     conditions: ClassVar[Conditions]
-    """What the ways are to be like."""
+    """The conditions to impose on those links."""
     counter: ClassVar[str]
-    """What a way counts of it: the name of a field of Path."""
+    """The field of Path that counts the affected messages."""
     done: ClassVar[str]
     """What happened to a message, as a participle."""
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._paths: list[Path] = []
         self._before = 0
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         pairs = between(names(nodes), names(list(self.cluster.nodes)))
         self._paths = [self.cluster.network.path(*pair) for pair in sorted(pairs)]
         self.cluster.network.lay(self, dict.fromkeys(pairs, self.conditions))
@@ -52,7 +52,7 @@ class _BadConditions(Fault):
 
 
 class Delay(_BadConditions):
-    """100 ± 50 ms on each way."""
+    """Delays messages by 100 ± 50 ms in each direction."""
 
     name = "delay"
     summary = "delay peer messages by 50 to 150 ms"
@@ -63,7 +63,7 @@ class Delay(_BadConditions):
 
 
 class Bandwidth(_BadConditions):
-    """A thin line."""
+    """Limits the bandwidth of peer links."""
 
     name = "bandwidth"
     summary = "limit peer links to 128 KiB/s"
@@ -85,7 +85,7 @@ class Drop(_BadConditions):
 
 
 class Loss(_BadConditions):
-    """Packets are lost: TCP hides that, and is slow."""
+    """Drops packets. TCP retransmits them, so the servers see delays."""
 
     name = "packet-loss"
     summary = "drop 20% of peer packets"
@@ -118,33 +118,33 @@ class Reorder(_BadConditions):
 
 
 class Reset(Fault):
-    """Connections break, some answers to clients with them: what was asked has happened, and
-    whoever asked does not know."""
+    """Resets connections while replies are held back, so that clients do not learn the outcome of
+    requests that took effect."""
 
     name = "reset"
     summary = "reset peer connections, and client connections that await a reply"
     needs = frozenset({Ability.PATHS})
-    words: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
+    targets: ClassVar[tuple[str, ...]] = ("one", "leader", "all")
 
-    def __init__(self, cluster: Cluster, dice: random.Random, word: str | None = None) -> None:
-        super().__init__(cluster, dice, word)
+    def __init__(self, cluster: Cluster, rng: random.Random, target: str | None = None) -> None:
+        super().__init__(cluster, rng, target)
         self._breaking: asyncio.Task[None] | None = None
         self._broken = 0
 
     async def start(self) -> list[str]:
-        nodes = await choose(self.word(), self.cluster, self.dice)
+        nodes = await choose(self.target(), self.cluster, self.rng)
         self._broken = 0
         self._breaking = asyncio.create_task(self._break(frozenset(names(nodes))))
         return names(nodes)
 
-    async def _break(self, struck: frozenset[str]) -> None:
+    async def _break(self, affected: frozenset[str]) -> None:
         network = self.cluster.network
         while True:
-            network.lay(self, {(name, CLIENTS): CUT for name in struck})
-            await asyncio.sleep(self.dice.uniform(0.01, 0.1))
-            self._broken += network.reset(lambda ends: bool(struck & set(ends)))
+            network.lay(self, {(name, CLIENTS): CUT for name in affected})
+            await asyncio.sleep(self.rng.uniform(0.01, 0.1))
+            self._broken += network.reset(lambda ends: bool(affected & set(ends)))
             network.lay(self, {})
-            await asyncio.sleep(self.dice.uniform(0.1, 1.0))
+            await asyncio.sleep(self.rng.uniform(0.1, 1.0))
 
     async def verify(self) -> str:
         if not self._broken:

@@ -1,4 +1,4 @@
-"""Makes faults happen: strike, last, prove, heal, rest, again; each kind on its own."""
+"""Runs each fault in its own loop: inject, wait, verify, heal and rest."""
 
 from __future__ import annotations
 
@@ -34,11 +34,10 @@ class Rhythm:
     lasts_s: float = 4.0
     rests_s: float = 4.0
     proof_s_max: float = 15.0
-    """How much longer a fault lasts that has shown no effect yet: on a slow machine nothing may
-    have happened so far."""
+    """The longest extension of a fault that has shown no effect yet, as on a slow machine."""
     rests_ok: int = 0
-    """No fault strikes again before so many operations have succeeded since it was healed, or
-    RECOVERY_S_MAX has passed."""
+    """A fault is not injected again until this many operations have succeeded since it was healed,
+    or RECOVERY_S_MAX has passed."""
 
 
 class Schedule:
@@ -49,7 +48,7 @@ class Schedule:
         faults: Sequence[tuple[str, Fault]],
         rhythm: Rhythm,
         writer: Writer,
-        dice: random.Random,
+        rng: random.Random,
         on_problem: Callable[[str], None],
         succeeded: Callable[[], int] = lambda: 0,
     ) -> None:
@@ -57,14 +56,14 @@ class Schedule:
         self._faults = faults
         self._rhythm = rhythm
         self._writer = writer
-        self._dice = dice
+        self._rng = rng
         self._on_problem = on_problem
         self._succeeded = succeeded
         self.active: dict[str, list[str]] = {}
-        """What lasts now, and whom it struck."""
-        self.struck = 0
+        """The targets of each active fault, by its name."""
+        self.injections = 0
         self.unproven = [text for text, _ in faults]
-        """What was not seen to take effect yet."""
+        """The faults whose effect has not been verified yet."""
         self.idle = 0
         """The number of injections that met almost no successful operations."""
         self._ok_when_healed: dict[Fault, int] = {}
@@ -72,7 +71,7 @@ class Schedule:
     @property
     def was_mostly_idle(self) -> bool:
         """Whether so many injections were idle that the run says little about the faults."""
-        return self.idle > IDLE_TOLERATED and 2 * self.idle >= self.struck
+        return self.idle > IDLE_TOLERATED and 2 * self.idle >= self.injections
 
     async def run_for(self, seconds: float) -> None:
         """Let faults happen for this long; then all are healed."""
@@ -100,7 +99,7 @@ class Schedule:
                     await asyncio.sleep(POLL_S)
 
     def _about(self, seconds: float) -> float:
-        return seconds * self._dice.uniform(0.5, 1.5)
+        return seconds * self._rng.uniform(0.5, 1.5)
 
     async def _once(self, text: str, fault: Fault, lasts_s: float) -> None:
         record = history.Fault(text, [], now_ns())
@@ -118,10 +117,10 @@ class Schedule:
             await self._heal(text, fault)
             record.end_ns = now_ns()
             self._writer.fault(record)
-            self.struck += 1
+            self.injections += 1
 
     async def _proof(self, fault: Fault) -> str:
-        """How it was seen to work. Raises NoEffectError."""
+        """Wait for evidence that the fault took effect, and return it. Raises NoEffectError."""
         loop = asyncio.get_running_loop()
         until_s = loop.time() + self._rhythm.proof_s_max
         while True:

@@ -20,17 +20,17 @@ RESOURCES: Final = f"{ROOT}/resources"
 
 
 class _Holds(Workload):
-    """Acquire, write, release; and try to write with tokens of the past."""
+    """Acquires, writes and releases, and sometimes tries a write with a stale token."""
 
     clients = ("native",)
     locks: ClassVar[int] = 3
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._base_path = f"{ROOT}/{self.name}"
 
     def meta(self) -> dict[str, Json]:
-        # The resource lives in the service: a guard holds only for the grant of the moment.
+        # The resource is a znode, so its guard accepts only the current holder's token.
         return {"guard": "current"}
 
     async def prepare(self, store: Store) -> None:
@@ -44,19 +44,19 @@ class _Holds(Workload):
         raise NotImplementedError
 
     async def step(self, worker: Worker) -> None:
-        lock = worker.dice.randrange(self.locks)
+        lock = worker.rng.randrange(self.locks)
         held: list[Hold] = []
         op = await worker.perform("acquire", lock, None, lambda: self._acquire(worker, lock, held))
         if not held:
             return
         (hold,) = held
         old = worker.memory.get(str(lock))
-        for _ in range(worker.dice.randint(1, 3)):
+        for _ in range(worker.rng.randint(1, 3)):
             await self._write(worker, lock, hold.guard(), hold.token)
-        if old is not None and worker.dice.random() < 0.3:
+        if old is not None and worker.rng.random() < 0.3:
             await self._write(worker, lock, *old)
-        if worker.dice.random() < 0.1:
-            await asyncio.sleep(worker.dice.random())
+        if worker.rng.random() < 0.1:
+            await asyncio.sleep(worker.rng.random())
         await worker.perform("release", lock, op.result, lambda: self._release(hold))
         worker.memory[str(lock)] = (hold.guard(), hold.token)
 

@@ -18,9 +18,9 @@ class Keys:
         self._next = active
         self._made: set[int] = set()
 
-    def choose(self, dice: random.Random) -> int:
+    def choose(self, rng: random.Random) -> int:
         """A key for the next operation."""
-        key = dice.choice(list(self._left))
+        key = rng.choice(list(self._left))
         self._left[key] -= 1
         if not self._left[key]:
             del self._left[key]
@@ -34,7 +34,7 @@ class Keys:
         return range(self._next)
 
     async def make(self, store: Store, key: int, path: str, data: bytes = b"") -> None:
-        """See to it that the node of a key is there. Raises StoreError."""
+        """Create a key's znode unless it exists. Raises StoreError."""
         if key not in self._made:
             await store.ensure(path, data)
             self._made.add(key)

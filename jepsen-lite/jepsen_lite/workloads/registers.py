@@ -17,7 +17,7 @@ OPERATIONS_PER_KEY: Final = 200
 """A search over one key's history stays cheap; then the next key takes its place."""
 SMALL_VALUES: Final = 5
 READERS: Final = 3
-"""Every worker of so many only reads."""
+"""One in this many workers only reads."""
 
 
 class _Keys(Workload):
@@ -25,8 +25,8 @@ class _Keys(Workload):
 
     active: ClassVar[int] = 5
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self.keys = Keys(self.active, OPERATIONS_PER_KEY)
         self._values = itertools.count(1)
 
@@ -40,7 +40,7 @@ def _path(key: int) -> str:
 
 
 async def _put(store: Store, key: int, data: bytes) -> Answer:
-    """Write whatever is there; the first write of a key creates it."""
+    """Write unconditionally, creating the znode if it does not exist."""
     try:
         written = await store.set(_path(key), data)
     except NoNodeError:
@@ -60,17 +60,17 @@ async def _read(store: Store, key: int) -> Answer:
 
 
 class Register(_Keys):
-    """Reads and writes of unique values. Some workers only read: at a node that is cut off a write
-    waits, and whoever waits sees nothing that is stale."""
+    """Reads and writes of unique values. Some workers only read, because a write blocks on a
+    partitioned node, and a blocked worker cannot observe stale reads."""
 
     name = "register"
     model = "register"
     summary = "reads and writes of unique values"
 
     async def step(self, worker: Worker) -> None:
-        key, store = self.keys.choose(worker.dice), worker.store
+        key, store = self.keys.choose(worker.rng), worker.store
         is_reader = worker.process % worker.workers % READERS == 0
-        if is_reader or worker.dice.random() < 0.3:
+        if is_reader or worker.rng.random() < 0.3:
             await worker.perform("read", key, None, lambda: _read(store, key))
         else:
             value = next(self._values)
@@ -78,28 +78,28 @@ class Register(_Keys):
 
 
 class CasRegister(_Keys):
-    """Reads, writes and compare-and-set of few values: any order must be searched for."""
+    """Reads, writes and compare-and-set. Values repeat, so the checker must search for an order."""
 
     name = "cas-register"
     model = "cas-register"
     summary = "reads, writes and compare-and-set of five values"
 
     async def step(self, worker: Worker) -> None:
-        key, store, dice = self.keys.choose(worker.dice), worker.store, worker.dice
-        new = dice.randrange(SMALL_VALUES)
-        turn = dice.random()
+        key, store, rng = self.keys.choose(worker.rng), worker.store, worker.rng
+        new = rng.randrange(SMALL_VALUES)
+        turn = rng.random()
         if turn < 0.4:
             await worker.perform("read", key, None, lambda: _read(store, key))
         elif turn < 0.6:
             await worker.perform("write", key, new, lambda: _put(store, key, str(new).encode()))
         else:
-            old = dice.randrange(SMALL_VALUES)
+            old = rng.randrange(SMALL_VALUES)
             await worker.perform("cas", key, [old, new], lambda: self._cas(store, key, old, new))
 
     @staticmethod
     async def _cas(store: Store, key: int, old: int, new: int) -> Answer:
-        """Compare in a read, set by the version that was read: atomic, because a version names
-        one state of the node. Only if that version is gone nothing has been learnt."""
+        """Read and compare the value, then write on condition that the version is unchanged. A
+        version conflict says nothing about the value, so it raises instead of returning False."""
         try:
             node = await store.get(_path(key))
         except NoNodeError:
@@ -118,9 +118,9 @@ class VersionedRegister(_Keys):
     summary = "sets, conditional sets, creates and deletes, checked by znode version"
 
     async def step(self, worker: Worker) -> None:
-        key, store, dice = self.keys.choose(worker.dice), worker.store, worker.dice
+        key, store, rng = self.keys.choose(worker.rng), worker.store, worker.rng
         seen: dict[int, int] = worker.memory.setdefault("versions", {})
-        value, turn = next(self._values), dice.random()
+        value, turn = next(self._values), rng.random()
         if turn < 0.4:
             op = await worker.perform("read", key, None, lambda: self._look(store, key))
             if op.is_ok and op.result:

@@ -22,10 +22,10 @@ OPENING_BALANCE: Final = 100
 
 
 class _Optimistic(Workload):
-    """What was read is still so when the transaction commits: strictly serializable."""
+    """Transactions that commit only if their reads are still current: strictly serializable."""
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self.base_path = f"{ROOT}/{self.name}"
 
     def path(self, key: int) -> str:
@@ -38,7 +38,7 @@ class _Optimistic(Workload):
 
     @staticmethod
     async def retried(attempt: Callable[[], Awaitable[Answer]]) -> Answer:
-        """Begin again when others were faster: the attempt had no effect."""
+        """Retry ``attempt`` after a conflict, which is safe because it had no effect."""
         for _ in range(RACES_MAX - 1):
             try:
                 return await attempt()
@@ -47,7 +47,7 @@ class _Optimistic(Workload):
         return await attempt()
 
     async def read_all(self, store: Store, keys: list[int]) -> dict[int, Value]:
-        """Each node as it is at some time; the commit finds out whether they fit together."""
+        """Read the znodes separately. The commit's version checks detect an inconsistent view."""
         nodes = await asyncio.gather(*(store.get(self.path(key)) for key in keys))
         return dict(zip(keys, nodes, strict=True))
 
@@ -61,17 +61,17 @@ class Append(_Optimistic):
     active: ClassVar[int] = 8
     uses: ClassVar[int] = 60
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._keys = Keys(self.active, self.uses)
         self._values = itertools.count(1)
 
     async def step(self, worker: Worker) -> None:
-        dice, txn = worker.dice, []
-        for _ in range(dice.randint(1, 3)):
-            key = self._keys.choose(dice)
+        rng, txn = worker.rng, []
+        for _ in range(rng.randint(1, 3)):
+            key = self._keys.choose(rng)
             await self._keys.make(worker.store, key, self.path(key), b"[]")
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 txn.append(["r", key, None])
             else:
                 txn.append(["append", key, next(self._values)])
@@ -121,14 +121,14 @@ class Bank(_Optimistic):
             await store.ensure(self.path(account), str(OPENING_BALANCE).encode())
 
     async def step(self, worker: Worker) -> None:
-        dice, store = worker.dice, worker.store
-        if dice.random() < 0.4:
+        rng, store = worker.rng, worker.store
+        if rng.random() < 0.4:
             await worker.perform(
                 "read", None, None, lambda: self.retried(lambda: self._read(store))
             )
         else:
-            source, target = dice.sample(range(ACCOUNTS), 2)
-            order = {"from": source, "to": target, "amount": dice.randint(1, 5)}
+            source, target = rng.sample(range(ACCOUNTS), 2)
+            order = {"from": source, "to": target, "amount": rng.randint(1, 5)}
             await worker.perform(
                 "transfer", None, order, lambda: self.retried(lambda: self._transfer(store, order))
             )

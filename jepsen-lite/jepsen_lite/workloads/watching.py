@@ -1,4 +1,4 @@
-"""Watches: what streams tell, against what writers did."""
+"""Records writes and the events of watch streams, so that the checker can compare them."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ class Watch(Workload):
     clients = ("native",)
     summary = "watch streams, which must deliver every write"
 
-    def __init__(self, dice: random.Random, *, nodes: int, workers: int) -> None:
-        super().__init__(dice, nodes=nodes, workers=workers)
+    def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
+        super().__init__(rng, nodes=nodes, workers=workers)
         self._values = itertools.count(1)
         self._ids = itertools.count(1)
 
@@ -50,7 +50,7 @@ class Watch(Workload):
             await self._write(worker)
 
     async def leave(self, worker: Worker) -> None:
-        """What is owed comes before the answer of a last read."""
+        """Read once more and close the stream. All outstanding events must precede that reply."""
         if worker.memory.get("stream") is not None:
             await self._read(worker)
             worker.memory["stream"].close()
@@ -58,8 +58,8 @@ class Watch(Workload):
     # --- writers --------------------------------------------------------------------------------
 
     async def _write(self, worker: Worker) -> None:
-        path, store = f"{BASE_PATH}/{worker.dice.randrange(NODES)}", worker.store
-        value, turn = str(next(self._values)), worker.dice.random()
+        path, store = f"{BASE_PATH}/{worker.rng.randrange(NODES)}", worker.store
+        value, turn = str(next(self._values)), worker.rng.random()
         if turn < 0.15:
             await worker.perform("delete", path, None, lambda: self._delete(store, path))
         elif turn < 0.4:
@@ -90,7 +90,7 @@ class Watch(Workload):
             async with asyncio.timeout(EVENT_WITHIN_S):
                 self._heard(worker, await ask(anext(stream)))
         self._drain(worker, stream)
-        if worker.dice.random() < 0.2:
+        if worker.rng.random() < 0.2:
             await self._read(worker)
 
     async def _open(self, worker: Worker) -> None:
@@ -102,7 +102,7 @@ class Watch(Workload):
         self._note_watch(worker, begun_ns, listing.revision)
 
     def _note_watch(self, worker: Worker, begun_ns: int, revision: int) -> None:
-        """A watch is open and tells what comes after ``revision``."""
+        """Record a new watch that delivers the changes after ``revision``."""
         worker.memory["watch"] = watch = next(self._ids)
         value = {"watch": watch, "mode": "recursive"}
         self._note(worker, "watch", BASE_PATH, value, begun_ns, revision, revision)
@@ -128,7 +128,7 @@ class Watch(Workload):
             self._heard(worker, batch)
 
     def _heard(self, worker: Worker, batch: WatchBatch) -> None:
-        if batch.listing is not None:  # too much was missed: a new beginning
+        if batch.listing is not None:  # The stream fell behind and restarted from a listing.
             self._note_watch(worker, now_ns(), batch.revision)
             return
         changes = [
