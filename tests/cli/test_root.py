@@ -47,7 +47,7 @@ def test_blocks_of_a_help_text_keep_their_lines() -> None:
     txn = CliRunner().invoke(root, ["txn", "--help"]).output
     acl = CliRunner().invoke(root, ["acl", "set", "--help"]).output
 
-    assert "\n    create [-s] PATH [VALUE]             -s: sequential\n" in txn
+    assert "\n    create [-s] PATH [VALUE]             create a znode; -s: sequential\n" in txn
     assert "\n    world:anyone:r          anyone can read\n" in acl
 
 

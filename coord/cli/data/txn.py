@@ -26,17 +26,25 @@ if TYPE_CHECKING:
 def txn_command(target: Target, operations: tuple[str, ...]) -> None:
     r"""Run OPERATIONS as one atomic transaction.
 
-    \b
-    Each argument (or line of standard input, without arguments) is one of
-      check PATH [VERSION]                 the znode exists, with this version
-      compare PATH FIELD RELATION OPERAND  FIELD: exists value version mzxid czxid children
-      guard PATH TOKEN                     the fencing token is still valid
-      create [-s] PATH [VALUE]             -s: sequential
-      set PATH VALUE [VERSION]
-      delete PATH [VERSION]
+    Each argument is one operation. Without arguments, each line of standard input is one, except
+    for empty lines and lines that start with #. Quote a value that contains spaces, as in a shell.
+    If any operation fails, none is applied.
 
     \b
-    Example:
+    Operations:
+      check PATH [VERSION]                 the znode exists, with this version
+      compare PATH FIELD RELATION OPERAND  the comparison holds
+      guard PATH TOKEN                     the fencing token is still valid
+      create [-s] PATH [VALUE]             create a znode; -s: sequential
+      set PATH VALUE [VERSION]             replace the value, if at this version
+      delete PATH [VERSION]                delete the znode, if at this version
+
+    FIELD is exists, value, version, mzxid, czxid or children. RELATION is =, !=, < or >. OPERAND
+    is true or false for exists, a text for value, and a number for the other fields.
+
+    \b
+    Examples:
+      coord txn 'compare /job value = idle' 'set /job "in progress"'
       coord txn 'guard /leader 4711' 'set /config/mode active'
     """
     try:

@@ -48,7 +48,7 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
 
     Data, ACLs, versions, sequence counters and quotas are kept; files also keep times and zxids.
     Ephemeral znodes are skipped, and container and TTL znodes become persistent. A ZooKeeper that
-    holds data at PATH is refused. For a complete backup of coord, use GET /v1/backup.
+    holds data at PATH is refused. For a complete backup of coord, use `coord backup`.
     """
     file, data_dir, hosts = values["file"], values["zookeeper_dir"], values["zookeeper"]
     if sum(each is not None for each in (file, data_dir, hosts)) != 1:

@@ -112,7 +112,9 @@ async def _run(server: Server, reconciler: Reconciler, hook_socket: str) -> int:
 @click.argument("directory", type=_DIRECTORY)
 @click.argument("file")
 @click.option("--host", metavar="HOST", help="Listen address. Default: all addresses.")
-@click.option("--port", type=click.IntRange(1, 65_535), default=2481, help="Default: 2481.")
+@click.option(
+    "--port", type=click.IntRange(1, 65_535), default=2481, help="Listen port. Default: 2481."
+)
 @click.option(
     "--tls-dir",
     type=_DIRECTORY,
