@@ -14,3 +14,11 @@ myst_heading_anchors = 3
 suppress_warnings = ["myst.xref_missing"]  # links out of docs/; tests/test_docs.py checks them
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
+
+import sys  # noqa: E402
+from pathlib import Path  # noqa: E402
+
+sys.path.insert(0, str(Path(__file__).parent / "_ext"))
+extensions += ["command_reference", "fitted_tables", "repository_pages"]
+html_static_path = ["_static"]
+myst_heading_anchors = 4

@@ -2,51 +2,69 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from pathlib import Path
 
 import click
+import pytest
 
 from coord.app import failures
+from coord.cli.agent import config
 from coord.cli.common import exits
-from coord.cli.root import root
+from coord.cli.root import SECTIONS, root
 
 REPOSITORY = Path(__file__).parents[2]
 PAGE = (REPOSITORY / "docs/reference/cli.md").read_text(encoding="utf-8")
-ROWS = dict(re.findall(r"(?m)^\| `(coord(?: [a-z][a-z-]*)+).*\|(.*)\|$", PAGE))
+COMMAND_PAGES = REPOSITORY / "docs/reference/commands"
 
 
 def _commands(command=root, name="coord"):
-    is_group = isinstance(command, click.Group)
-    if not is_group or command.invoke_without_command:
-        yield name, command
-    if is_group:
+    yield name, command
+    if isinstance(command, click.Group):
         context = click.Context(command)
         for child in command.list_commands(context):
             yield from _commands(command.get_command(context, child), f"{name} {child}")
 
 
-def _flags(text):
-    return set(re.findall(r"--[a-z][a-z-]*", text))
+def _sections(name):
+    text = (COMMAND_PAGES / f"{name}.md").read_text(encoding="utf-8")
+    return dict(each.split("\n", 1) for each in text.split("\n## ")[1:])
 
 
-def test_commands():
-    """Each command has a row, and each row a command."""
-    assert ROWS.keys() == dict(_commands()).keys()
+@pytest.mark.parametrize("title", SECTIONS)
+def test_commands(title):
+    """Each section of ``coord --help`` has a page that generates exactly its commands."""
+    sections = _sections(title.lower().replace(" ", "-"))
+
+    assert list(sections) == [f"coord {name}" for name in SECTIONS[title]]
+    for name in SECTIONS[title]:
+        assert f".. coord-command:: {name}\n" in sections[f"coord {name}"]
 
 
-def test_options():
-    """Each option has help, and is in its command's row or a shared table."""
-    common = set(re.findall(r"(?m)^\| `(--[a-z-]+)`", PAGE))
-    server = _flags((REPOSITORY / "docs/reference/configuration.md").read_text(encoding="utf-8"))
+def test_help():
+    """Each command and option has the help from which its reference is generated."""
     for name, command in _commands():
-        options = [each for each in command.params if isinstance(each, click.Option)]
-        actual = {flag for each in options for flag in each.opts if flag.startswith("--")}
-        listed = _flags(ROWS[name])
-        shared = common | server if "configuration.md" in ROWS[name] else common
+        assert command.help, name
+        assert all(each.help for each in command.params if isinstance(each, click.Option)), name
 
-        assert listed <= actual <= listed | shared, name
-        assert all(each.help for each in options), name
+
+def test_common_options():
+    """The table has exactly the options that the commands' sections leave out."""
+    listed = set(re.findall(r"(?m)^\| `(--[a-z-]+)`", PAGE))
+
+    assert listed == {each.opts[0] for each in config.CONNECTION_PARAMS}
+
+
+@pytest.mark.parametrize("kind", config.KINDS)
+def test_agent_keys(kind):
+    """A task's options are generated from their help, and the page explains its arguments."""
+    section = _sections("agent-file")[f"`[[{kind}]]`"]
+    command = getattr(importlib.import_module(f"coord.cli.agent.{kind}"), config.KINDS[kind])
+
+    assert f".. agent-keys:: {kind}\n" in section
+    for key, param in config.file_keys(command.task_params).items():
+        assert param.help if isinstance(param, click.Option) else f"`{key}`" in section, key
 
 
 def test_environment_variables():

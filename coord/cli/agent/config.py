@@ -168,6 +168,11 @@ def _task(document: Document, kind: str, key: Key, values: dict[str, Any]) -> Na
     return NamedTask(kind if subject is None else f"{kind} {subject}", task)
 
 
+def file_keys(params: Sequence[click.Parameter]) -> dict[str, click.Parameter]:
+    """The parameters that the file can set, by their keys. The manual lists the same ones."""
+    return {_key_of(each): each for each in params if each.name not in _NOT_IN_FILE}
+
+
 def _key_of(param: click.Parameter) -> str:
     return max(param.opts, key=len).lstrip("-").replace("-", "_")
 
@@ -179,7 +184,7 @@ class _Table:
         self._document = document
         self._key = key
         self._command = click.Command("", params=list(params), add_help_option=False)
-        self._params = {_key_of(each): each for each in params if each.name not in _NOT_IN_FILE}
+        self._params = file_keys(params)
         self._given: dict[str, tuple[Key, Any]] = {}
 
     @contextlib.contextmanager
