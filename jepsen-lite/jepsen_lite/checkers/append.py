@@ -22,7 +22,7 @@ from jepsen_lite.models import frozen, thawed
 from jepsen_lite.verdict import Judgement
 from jepsen_lite.wording import client, contrasted, listed, on, shown
 
-words: Final = 0
+WW: Final = 0
 WR: Final = 1
 RW: Final = 2
 RT: Final = 3
@@ -202,7 +202,7 @@ def _draw(graph: Graph, key_list: _List) -> None:
     key_list.positions = {element: at for at, element in enumerate(key_list.longest)}
     order = [key_list.writers[element].id for element in key_list.longest]
     for earlier, later in pairwise(order):
-        graph.add(earlier, later, words)
+        graph.add(earlier, later, WW)
     for length, readers in key_list.readers.items():
         for reader in readers:
             if length:
@@ -224,7 +224,7 @@ def _draw_unseen(graph: Graph, key_list: _List, order: list[int], unseen: list[i
     """Order the appends that were never read after the last one that was, and after its readers."""
     writers = dict.fromkeys(unseen)
     readers = [reader.id for reader in key_list.readers.get(len(order), ())]
-    for sources, kind in ((readers, RW), (order[-1:], words)):
+    for sources, kind in ((readers, RW), (order[-1:], WW)):
         knot = graph.knot()
         for writer in writers:
             graph.add(knot, writer, None)
@@ -290,7 +290,7 @@ def _cycle(edges: list[tuple[Op, int, Op]], lists: dict[Hashable, _List]) -> str
         what = f"append of {shown(element)}{on(key)}"
         clauses.append(
             {
-                words: f"#{a.id}'s {what} came before #{b.id}'s",
+                WW: f"#{a.id}'s {what} came before #{b.id}'s",
                 WR: f"#{b.id} saw #{a.id}'s {what}",
                 RW: f"#{a.id} missed #{b.id}'s {what}",
             }[kind]
@@ -309,9 +309,9 @@ def _link(
             continue
         element, positions = frozen(value), lists[key].positions
         for other_f, other_key, seen in _parts(other):
-            if other_key != key or (other_f == "append") != (kind == words):
+            if other_key != key or (other_f == "append") != (kind == WW):
                 continue
-            if kind == words:
+            if kind == WW:
                 if element in positions and positions[element] < positions.get(
                     frozen(seen), len(positions)
                 ):
@@ -325,10 +325,10 @@ def _worst_cycle(graph: Graph, members: set[int]) -> tuple[list[tuple[int, int]]
     """The cycle that breaks the weakest promise, as (node, kind of the edge that leaves it)."""
     for suffix, extra in (("", set[int]()), ("-realtime", {RT})):
         for name, kinds, single in (
-            ("G0", {words}, None),
-            ("G1c", {words, WR}, None),
-            ("G-single", {words, WR}, RW),
-            ("G2", {words, WR, RW}, None),
+            ("G0", {WW}, None),
+            ("G1c", {WW, WR}, None),
+            ("G-single", {WW, WR}, RW),
+            ("G2", {WW, WR, RW}, None),
         ):
             cycle = graph.cycle(members, kinds | extra, single)
             if cycle:
