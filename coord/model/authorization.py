@@ -16,7 +16,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice
 from sys import maxsize
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from coord.model import requests as rq
 from coord.model.acl import (
@@ -40,6 +40,7 @@ from coord.model.events import ChangeKind, WatchEvent
 from coord.model.features import LEVEL_2
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.networks import LOCAL_SOCKET, is_loopback
+from coord.model.operations import ZNODE_WRITES
 from coord.model.paths import QUOTA, ROOT, check_path, join, parent_of
 from coord.model.steps import to_end
 
@@ -568,11 +569,10 @@ def visible_error(acl_of: Callable[[str], tuple[Acl, ...] | None], message: str,
 
 def quota_target(operation: object) -> str | None:
     """The subtree whose quota the operation would affect, if any."""
-    if not isinstance(operation, (rq.Set, rq.Create, rq.Delete, rq.SetAcl)):
+    write: Any = operation
+    if not isinstance(operation, ZNODE_WRITES) or not write.path.startswith(QUOTA_PREFIX):
         return None
-    if not operation.path.startswith(QUOTA_PREFIX):
-        return None
-    mirrored = operation.path[len(QUOTA) :]
+    mirrored: str = write.path[len(QUOTA) :]
     record = _QUOTA_RECORD.search(mirrored, 1)
     if record:
         return mirrored[: record.start()]
@@ -580,7 +580,7 @@ def quota_target(operation: object) -> str | None:
     # not with an ACL or a mode that would keep an owner out.
     if isinstance(operation, rq.Create) and (operation.acl != OPEN or operation.mode):
         return mirrored.rstrip("/") or ROOT
-    return mirrored if isinstance(operation, rq.SetAcl) else None
+    return None if isinstance(operation, (rq.Create, rq.Set, rq.Delete)) else mirrored
 
 
 def check_quota_write(tree: Callable[[], TreeView], operation: object, who: Who) -> Iterator[None]:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from coord.model import requests as rq
 from coord.model.errors import OK, TransactionError
+from coord.model.operations import SEQUENCED
 from coord.protocol.native.client import (
     OPENING,
     ClientCodec,
@@ -21,7 +22,6 @@ from coord.protocol.native.client import (
     StreamPush,
     encode_request,
 )
-from coord.protocol.native.requests import WRITES
 from tests.protocol import jute
 from tests.protocol.jute import Reader
 from tests.protocol.zookeeper_requests import encoded
@@ -86,10 +86,6 @@ class Wire(Protocol):
 
 # --- native ---------------------------------------------------------------------------------------
 
-_SEQUENCED: Final = tuple(
-    {1: rq.Create, 2: rq.Delete, 5: rq.Set, 7: rq.SetAcl, 14: rq.Multi, -11: rq.Close}[operation]
-    for operation in WRITES
-)
 _ZOOKEEPER_CODES: Final = {-203: -8, -204: -127}
 """What this service says in another way than ZooKeeper."""
 
@@ -132,7 +128,7 @@ class NativeWire:
             self._streams[request.path] = self._xid
         elif isinstance(request, StopWatching):
             request = rq.Unwatch(self._streams.pop(request.path))
-        is_sequenced = isinstance(request, _SEQUENCED)
+        is_sequenced = type(request) in SEQUENCED
         self._seq += is_sequenced
         self._pending[self._xid] = request
         return self._xid, encode_request(self._xid, request, self._seq if is_sequenced else 0)

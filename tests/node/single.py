@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from coord.model import requests as rq
 from coord.model.acl import OPEN
+from coord.model.operations import SEQUENCED
 from coord.node.no_host import NO_HOST
 from coord.node.node import Node
 from coord.node.settings import NodeSettings
@@ -154,9 +155,7 @@ class Peer:
         for request in requests:
             self._xid += 1
             seq = 0
-            if isinstance(
-                request, rq.Create | rq.Set | rq.Delete | rq.SetAcl | rq.Multi | rq.Close
-            ):
+            if type(request) in SEQUENCED:
                 self.seq += 1
                 seq = self.seq
             frames.append(encode_request(self._xid, request, seq, acked))

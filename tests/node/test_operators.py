@@ -8,11 +8,12 @@ from coord.model import requests as rq
 from coord.model.authorization import FIRST_USER, LOGIN_REQUIRED
 from coord.model.features import FEATURE_LEVEL
 from coord.model.networks import LOCAL_SOCKET
-from coord.node.admin.requests import FOR_OPERATORS
+from coord.model.operations import ADMIN, Caller
 from tests.node.accounts import ANN, DENIED, REQUIRED, change, logged_in, request
 from tests.node.single import Peer, Single
 
 LOOPBACK = ("127.0.0.1:4000", "127.0.0.6:4000", "::1:4000", "::ffff:127.0.0.1:4000")
+FOR_OPERATORS = [op for op, it in ADMIN.items() if it.caller in (Caller.OPERATOR, Caller.BACKUP)]
 USERS = rq.Admin(rq.ACCOUNTS, {"kind": "users"})
 
 

@@ -13,7 +13,7 @@ from hashlib import sha256
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
-from coord.model import authorization, commands
+from coord.model import authorization, commands, operations
 from coord.model import requests as rq
 from coord.model.accounts import value_of
 from coord.model.acl import (
@@ -47,6 +47,7 @@ from coord.model.limits import (
     REVISION_MAX,
     SESSION_ID_MAX,
 )
+from coord.model.operations import AdminDeclaration, Caller
 from coord.model.paths import REMEMBERED_MAX, check_path
 from coord.model.steps import Steps, to_end
 from coord.node.admin.arguments import integer_in
@@ -109,10 +110,7 @@ Its arguments are ``joining`` (a list of [id, whether it votes]), ``leaving`` (a
 ``keep`` (whether members in neither list stay) and optionally ``addresses`` (a list of [id, peer
 address, client address, election port]).
 """
-LEADER_ONLY: Final = frozenset({rq.MEMBER_CHANGE, rq.TRANSFER, rq.FINALIZE_UPGRADE})
-FOR_BACKUPS: Final = frozenset({rq.BACKUP, rq.BACKUP_READ})
-FOR_OPERATORS: Final = FOR_BACKUPS | LEADER_ONLY | {rq.SNAPSHOT, rq.LOG_TAIL, rq.DROP_HISTORY}
-"""The requests that change the cluster, or that show data regardless of its ACLs."""
+LEADER_ONLY: Final = frozenset(op for op, it in operations.ADMIN.items() if it.leader_only)
 
 
 class Maintenance(NamedTuple):
@@ -178,7 +176,7 @@ class Admin:
 
     def serve(self, conn: Connection, xid: int, request: rq.Admin) -> None:
         """Answer a client's request. A request that may take long runs as a job."""
-        if request.op in SHOW_THE_TREE or request.op in (rq.USAGE, rq.SEARCH):
+        if request.op in SHOW_THE_TREE or request.op in self._stepped:
             self._context.jobs.add(conn, xid, request, self.call_in_steps(conn, xid, request))
         else:
             self.call(conn, xid, request)
@@ -191,15 +189,7 @@ class Admin:
         """Authorize a request and answer it, at once or when the work that it waits for
         completes."""
         try:
-            if conn.needs_login and request.op != rq.STATUS:
-                raise NoAuthError(self._login_refusal())
-            if request.op in FOR_BACKUPS:
-                has_grant = self._store.machine.accounts.may_back_up(conn.identities or ())
-                self._operators.require_backup_access(
-                    conn.identities_here, conn.address, has_grant=has_grant
-                )
-            elif request.op in FOR_OPERATORS:
-                self._require_operator(conn)
+            self._authorize(conn, request.op)
             if request.op in (rq.SNAPSHOT, rq.BACKUP):
                 self._snapshot(conn, xid, with_checksum=request.op == rq.BACKUP)
             elif request.op == rq.ACCOUNTS:
@@ -237,10 +227,11 @@ class Admin:
                 # Yield before doing more work, because ``history_start`` is slow for a long path:
                 # each change that it reads contains the path twice.
                 yield
-        if conn.needs_login or request.op not in self._stepped:
+        if conn.needs_login or request.op not in self._stepped or request.op in LEADER_ONLY:
             self.call(conn, xid, request)
             return
         try:
+            self._authorize(conn, request.op)
             body = yield from authorization.with_current_grants(
                 lambda: conn.identities_here,
                 lambda _who: self._steps(conn, request.op, request.arguments),
@@ -261,7 +252,7 @@ class Admin:
             # Ignore the request if the connection is being closed, because the reason may be that
             # its credential was revoked while the request waited.
             if conn.is_served:
-                self._require_operator(conn)
+                self._authorize(conn, request.op)
                 self.ask_leader(conn, request, partial(self._finish, conn, xid))
         except CoordError as error:
             self._fail(conn, xid, error)
@@ -273,7 +264,7 @@ class Admin:
             if not is_current:
                 raise NotLeaderError("this server cannot reach a leader; try again")
             if conn.is_served:
-                self._require_operator(conn)
+                self._authorize(conn, request.op)
                 through = request.arguments.get("through", self._store.machine.applied_index)
                 done = partial(self._finish, conn, xid)
                 self._history.drop(integer_in("through", through, 1, REVISION_MAX), done)
@@ -283,8 +274,18 @@ class Admin:
     def _login_refusal(self) -> str:
         return self._context.settings.login_refusal(self._store.machine.accounts)
 
-    def _require_operator(self, conn: Connection) -> None:
-        self._operators.require(conn.identities_here, conn.address)
+    def _authorize(self, conn: Connection, op: int) -> None:
+        """Raise CoordError unless the operation is declared and the client may call it."""
+        caller = _declaration(op).caller
+        if conn.needs_login and caller is not Caller.ANYONE:
+            raise NoAuthError(self._login_refusal())
+        if caller is Caller.BACKUP:
+            has_grant = self._store.machine.accounts.may_back_up(conn.identities or ())
+            self._operators.require_backup_access(
+                conn.identities_here, conn.address, has_grant=has_grant
+            )
+        elif caller is Caller.OPERATOR:
+            self._operators.require(conn.identities_here, conn.address)
 
     def ask_leader(self, conn: Connection, request: rq.Admin, done: Done) -> None:
         """Serve a request on the leader, which may be this server. ``done`` is not called for a
@@ -350,7 +351,7 @@ class Admin:
         """Serve a request that another server has forwarded."""
         done = partial(self._answer_peer, peer, message.call)
         try:
-            if message.op in LEADER_ONLY and not self._driver.is_leader:
+            if _declaration(message.op).leader_only and not self._driver.is_leader:
                 raise NotLeaderError("the leader has changed; try again")
             self._serve(None, message.op, message.arguments, done)
         except CoordError as error:
@@ -703,6 +704,12 @@ def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
     if any(it > LOADED_AT_ONCE for it in accumulate(counts)):
         return (yield from packed_in_steps(field))
     return field
+
+
+def _declaration(op: int) -> AdminDeclaration:
+    if op not in operations.ADMIN:
+        raise BadArgumentsError(f"unknown admin operation {op}")
+    return operations.ADMIN[op]
 
 
 def _has_before(arguments: dict[str, Any]) -> bool:

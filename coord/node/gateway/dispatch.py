@@ -17,8 +17,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
 
 from coord.model import requests as rq
-from coord.model.errors import CoordError, NoAuthError, NotReadyError, StorageError
+from coord.model.errors import (
+    CoordError,
+    NoAuthError,
+    NotReadyError,
+    StorageError,
+    UnimplementedError,
+)
 from coord.model.limits import CONNECTION_REQUESTS_MAX, REPLY_BURST_BYTES
+from coord.model.operations import ADMIN, OPERATIONS, Effect, with_effect
 from coord.model.types import NO_SESSION, ReadLevel
 from coord.node.gateway.auth.confined import screened
 from coord.node.gateway.base import read_only
@@ -41,10 +48,8 @@ if TYPE_CHECKING:
     from coord.node.gateway.sessions.liveness import Liveness
     from coord.node.gateway.writes.window import Window
 
-READS: Final = frozenset({rq.Get, rq.Exists, rq.Children, rq.GetAcl})
-SHOW_THE_TREE: Final = frozenset({rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.SESSIONS})
-"""Admin requests whose replies reveal the state of the tree. They must wait while a watch of the
-connection replays missed events, or the client could see a change before its event."""
+READS: Final = with_effect(Effect.ZNODE_READ)
+SHOW_THE_TREE: Final = frozenset(op for op, it in ADMIN.items() if it.waits_for_events)
 REQUESTS_AT_ONCE: Final = 16
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _STALE: Final = int(ReadLevel.STALE)
@@ -98,7 +103,9 @@ class Dispatcher:
             DeferredWrite: writer.serve,
         }
         for service in (self._long_reads, *services):
-            self._handlers.update(dict.fromkeys(service.KINDS, service.serve))
+            for kind in service.KINDS:
+                assert kind in OPERATIONS or kind is rq.Admin, f"{kind} must be declared"
+                self._handlers[kind] = service.serve
 
     # --- arrival --------------------------------------------------------------------------------
 
@@ -290,8 +297,13 @@ class Dispatcher:
         if isinstance(request, CoordError):
             self._replies.refuse(conn, xid, request)
             return
+        kind = type(request)
+        if kind not in self._handlers:
+            unknown = UnimplementedError(f"unknown operation {kind.__name__}")
+            self._replies.refuse(conn, xid, unknown)
+            return
         try:
-            self._handlers[type(request)](conn, xid, request)
+            self._handlers[kind](conn, xid, request)
         except StorageError:
             raise
         except CoordError as error:

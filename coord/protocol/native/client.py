@@ -19,6 +19,7 @@ from coord.model.errors import (
 )
 from coord.model.events import Change
 from coord.model.limits import FRAME_BYTES_MAX
+from coord.model.operations import OPERATIONS, SEQUENCED
 from coord.model.requests import KIND_OF
 from coord.protocol.framing import FrameSplitter, frame
 from coord.protocol.native.server import CANCELLED, EVENTS, NOTICE, ONE_SHOT
@@ -29,27 +30,7 @@ OPENING: Final = HELLO + bytes((VERSION,))
 
 _pack: Final = msgpack.Packer(autoreset=True).pack
 
-OP_OF: Final[dict[type, int]] = {
-    **KIND_OF,
-    requests.Get: requests.GET,
-    requests.Exists: requests.EXISTS,
-    requests.Children: requests.CHILDREN,
-    requests.GetAcl: requests.GET_ACL,
-    requests.Auth: requests.AUTH,
-    requests.WhoAmI: requests.WHO_AM_I,
-    requests.Sync: requests.SYNC,
-    requests.Ping: requests.PING,
-    requests.Takeover: requests.TAKEOVER,
-    requests.Close: requests.CLOSE,
-    requests.Watch: requests.WATCH,
-    requests.ListWatch: requests.LIST_WATCH,
-    requests.Unwatch: requests.UNWATCH,
-    requests.Connect: requests.CONNECT,
-}
-_SEQUENCED: Final = frozenset({
-    requests.Create, requests.Delete, requests.Set, requests.SetAcl, requests.Multi,
-    requests.Close,
-})  # fmt: skip
+OP_OF: Final[dict[type, int]] = {kind: it.opcode for kind, it in OPERATIONS.items()}
 
 
 class Reply(NamedTuple):
@@ -151,7 +132,7 @@ def _payload(xid: int, request: requests.Request, seq: int, acked: int) -> bytes
         op, arguments = OP_OF[type(request)], tuple(request)
         if isinstance(request, requests.Create):
             arguments = _create_arguments(request)
-    if type(request) not in _SEQUENCED:
+    if type(request) not in SEQUENCED:
         return cast(bytes, _pack((xid, op, *arguments)))
     assert 0 <= acked < seq, "a write carries a seq above what is acknowledged"
     return cast(bytes, _pack((xid, op, seq, acked, *arguments)))

@@ -39,6 +39,7 @@ from coord.model.limits import (
     TXN_BYTES_MAX,
     TXN_OPERATIONS_MAX,
 )
+from coord.model.operations import ADMIN
 from coord.model.paths import check_path, name_of
 from coord.model.types import ReadLevel
 from coord.model.znode import INT32_MAX, INT32_MIN, CreateMode
@@ -433,13 +434,7 @@ def _admin(op: int) -> Callable[[Arguments], requests.Admin]:
     return decode
 
 
-ADMIN_OPERATIONS: Final = (
-    requests.HISTORY, requests.WHY_SESSION, requests.RESULT_OF, requests.STATUS, requests.DIGEST,
-    requests.MEMBERS, requests.MEMBER_CHANGE, requests.TRANSFER, requests.SNAPSHOT,
-    requests.BACKUP, requests.BACKUP_READ, requests.DIAGNOSTICS, requests.ACTIVITY,
-    requests.LOG_TAIL, requests.SESSIONS, requests.ACCOUNTS, requests.ACCOUNT_CHANGE,
-    requests.DROP_HISTORY, requests.FINALIZE_UPGRADE, requests.USAGE, requests.SEARCH,
-)  # fmt: skip
+ADMIN_OPERATIONS: Final = tuple(ADMIN)
 
 WRITES: Final[dict[int, Callable[[Arguments], requests.Write | requests.Close]]] = {
     requests.CREATE: _create,

@@ -50,11 +50,12 @@ def apply_command(ctx: ApplyContext, index: int, payload: bytes) -> Steps[None]:
         wall_ms, log_ms, fields = yield from decode_in_steps(payload)
     kind, session, generation, seq, acked, who, *arguments = fields
     ctx.enter(index, wall_ms, log_ms, session, who)
+    if kind in ctx.operations:
+        yield from _single_write(ctx, fields, payload, packed_acl)
+        return
     match kind:
         case requests.MULTI:
             yield from _transaction(ctx, fields, is_short=len(payload) <= SHORT_BYTES)
-        case requests.CREATE | requests.DELETE | requests.SET | requests.SET_ACL:
-            yield from _single_write(ctx, fields, payload, packed_acl)
         case commands.OPEN_SESSION:
             open_session(ctx, *arguments)
         case commands.ATTACH_SESSION:

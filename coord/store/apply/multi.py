@@ -10,7 +10,6 @@ from coord.model import requests
 from coord.model.acl import UnloadedAclError, load_in_steps
 from coord.model.errors import (
     OK,
-    NewerFormatError,
     RequestError,
     TooLargeError,
     TransactionError,
@@ -26,7 +25,7 @@ from coord.store.apply.conditions import check, compare, guard, refuse
 from coord.store.apply.lock_grants import grant_released_locks
 from coord.store.apply.long_acls import ENTRIES_AT_ONCE, pack_in_steps
 from coord.store.apply.quotas import STATS_SUFFIX, measure_ahead
-from coord.store.apply.tree import Tree
+from coord.store.apply.tree import Tree, unknown_operation
 from coord.store.engine.layers import Layer
 from coord.store.tables.journal import SPILL_BYTES
 from coord.store.tables.records import Undo, roll_back
@@ -166,10 +165,7 @@ def _apply(tree: Tree, kind: int, operation: list[Any]) -> tuple[Any, ...]:
         return _DONE
     function = _FUNCTIONS.get(kind)
     if function is None:
-        raise NewerFormatError(
-            f"entry {tree.index} has an operation of kind {kind}, which this version does not"
-            " support: upgrade coord"
-        )
+        raise unknown_operation(tree.index, kind)
     return (OK, *function(tree, *operation[1:]))
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, cast
 from coord.model import acl as acls
 from coord.model import authorization, requests
 from coord.model.accounts import Accounts
-from coord.model.acl import ADMIN, CREATE, DELETE, PROOF, READ, WRITE, identities_of_address
+from coord.model.acl import ADMIN, CREATE, DELETE, PROOF, WRITE, identities_of_address
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
@@ -27,6 +27,7 @@ from coord.model.errors import (
 from coord.model.events import Change, ChangeKind
 from coord.model.features import COUNTERS_LEVEL, LEVEL_1, Bounds, bounds_at
 from coord.model.limits import INLINE_DATA_BYTES_MAX, KIB, SHORT_NAME_BYTES_MAX, TTL_MS_MAX
+from coord.model.operations import OPERATIONS, Effect, role_permissions
 from coord.model.paths import QUOTA, RESERVED, ROOT, sequence_suffix
 from coord.model.znode import (
     CHILDREN_CREATED_MAX,
@@ -126,14 +127,17 @@ events. Further blobs that are only on disk are listed in ``Tree.unread`` and re
 _LOADING_WEIGHT: Final = 16
 """Decoding an ACL is slow, so each byte to be decoded adds this much to ``Tree.acl_bytes``."""
 _ROLE_NEEDS: Final = {
-    requests.CREATE: CREATE,
-    requests.DELETE: DELETE,
-    requests.SET: WRITE,
-    requests.SET_ACL: ADMIN,
-    requests.CHECK: READ,
-    requests.COMPARE: READ,
-    requests.GUARD: READ,
+    OPERATIONS[kind].opcode: permission
+    for kind, permission in role_permissions(Effect.WRITE, Effect.CONDITION).items()
 }
+
+
+def unknown_operation(index: int, kind: int) -> NewerFormatError:
+    """The error that stops the server at a log entry with an operation that it does not know."""
+    return NewerFormatError(
+        f"entry {index} has an operation of kind {kind}, which this version does not"
+        " support: upgrade coord"
+    )
 
 
 class Tree:
@@ -569,8 +573,16 @@ class Tree:
 
     def require_role(self, kind: int, arguments: list[Any]) -> None:
         """Raise NoAuthError unless the client's roles allow an operation. Call this before the
-        operation. It does nothing unless the client has logged in as a user."""
-        if kind not in _ROLE_NEEDS or not any(each[0] == PROOF for each in self.who or ()):
+        operation. Roles restrict only a client that has logged in as a user.
+
+        Raises NewerFormatError for a kind that has no declared permission. A newer release may have
+        applied that operation, so a mere denial would make the replicas diverge.
+        """
+        if kind not in _ROLE_NEEDS:
+            if kind == requests.REFUSE:  # It has no path, and always fails.
+                return
+            raise unknown_operation(self.index, kind)
+        if not any(each[0] == PROOF for each in self.who or ()):
             return
         path, who = arguments[0], self._caller()
         if kind == requests.CREATE:

@@ -39,6 +39,7 @@ from coord.model import requests
 from coord.model.commands import STAMP
 from coord.model.errors import CorruptionError
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES
+from coord.model.operations import ZNODE_WRITE_OPCODES
 from coord.store.tables.schema import CRC_BYTES, NO_CRC, U64
 from coord.store.tables.znode_record import STAT_AT, STAT_END, path_of, raw_path_of
 
@@ -254,10 +255,10 @@ def _operation_body(kind: int, changes: Iterator[ChangeRow]) -> tuple[Any, ...]:
         created = next(changes)
         assert created.new is not None, "a created node has a record"
         return (created.path, created.new[STAT_AT:STAT_END])
-    if kind in (requests.SET, requests.SET_ACL):
+    if kind == requests.DELETE:
+        next(changes)
+    elif kind in ZNODE_WRITE_OPCODES:
         written = next(changes)
         assert written.new is not None, "a written node has a record"
         return (written.new[STAT_AT:STAT_END],)
-    if kind == requests.DELETE:
-        next(changes)
     return ()

@@ -13,6 +13,7 @@ from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import READ
 from coord.model.errors import NoAuthError, NoNodeError
+from coord.model.operations import Effect, Needs, needing, role_permissions
 from coord.model.paths import join
 
 if TYPE_CHECKING:
@@ -21,13 +22,12 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
     from coord.store.query.reader import TreeReader
 
-_BEFORE_LOGIN: Final = frozenset({rq.Auth, rq.Sasl, rq.Ping, rq.HangUp, rq.Connect, rq.Admin})
+_BEFORE_LOGIN: Final = needing(Needs.NOTHING) | {rq.HangUp, rq.Admin}
 """The requests that ``screened`` lets through without a login. The handlers of Connect and Admin
 check the login themselves."""
-_READS_PATH: Final = frozenset(
-    {rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.CountDescendants, rq.ListWatch}
-)
-_WATCHES_PATH: Final = frozenset({rq.Watch, rq.AddWatch})
+_ROLE_NEEDS: Final = role_permissions(*Effect)
+_WATCHES_PATH: Final = needing(Needs.READ_AT_OR_BELOW)
+_HAS_PARTS: Final = needing(Needs.EACH_PART)
 
 
 def screened(conn: Connection, request: Any) -> Any:
@@ -37,12 +37,12 @@ def screened(conn: Connection, request: Any) -> Any:
     if conn.needs_login and kind not in _BEFORE_LOGIN:
         return NoAuthError(authorization.LOGIN_REQUIRED)
     try:
-        if kind is rq.MultiRead:
-            for read in request.reads:
-                authorization.require_role(read.path, READ, who)
-        elif kind in _READS_PATH or (
-            kind in _WATCHES_PATH and not authorization.leads_to_grant(request.path, who)
-        ):
+        if kind in _HAS_PARTS:
+            for part in request[0]:
+                authorization.require_role(part.path, _ROLE_NEEDS[type(part)], who)
+        elif kind in _ROLE_NEEDS:
+            authorization.require_role(request.path, _ROLE_NEEDS[kind], who)
+        elif kind in _WATCHES_PATH and not authorization.leads_to_grant(request.path, who):
             authorization.require_role(request.path, READ, who)
     except NoAuthError as error:
         return error.with_traceback(None)  # The traceback would form a reference cycle.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 from coord.model import requests as rq
 from coord.model.errors import AuthFailedError, CoordError, NotReadOnlyError, SessionExpiredError
 from coord.model.limits import SECRET_BYTES
+from coord.model.operations import Effect, with_effect
 from coord.model.types import NO_SESSION, SessionId
 
 if TYPE_CHECKING:
@@ -27,9 +28,7 @@ LOCAL_SESSION: Final = 1 << 62
 index, which is never that large. The cluster therefore does not recognise a marked id, and the
 client has to open a real session later."""
 
-REFUSED: Final = frozenset({
-    rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi, rq.Sync, rq.Reconfig,
-})  # fmt: skip
+REFUSED: Final = with_effect(Effect.WRITE, Effect.CLUSTER_CHANGE) | {rq.Sync}
 
 
 class _Codec(Protocol):

@@ -10,7 +10,7 @@ from collections import deque
 from heapq import nlargest
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from coord.model import requests as rq
+from coord.model.operations import Effect, with_effect
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -30,11 +30,8 @@ REUSE_MS: Final = 100
 ROWS_MAX: Final = 50
 TEXT_CHARS_MAX: Final = 512
 
-WRITES: Final = frozenset({rq.Create, rq.Delete, rq.Set, rq.SetAcl, rq.Multi})
-READS: Final = frozenset({
-    rq.Get, rq.Exists, rq.Children, rq.GetAcl, rq.MultiRead, rq.Ephemerals, rq.CountDescendants,
-    rq.Sync, rq.Watch, rq.ListWatch, rq.AddWatch,
-})  # fmt: skip
+WRITES: Final = with_effect(Effect.WRITE)
+READS: Final = with_effect(Effect.ZNODE_READ, Effect.READ)
 
 Key = TypeVar("Key")
 Client = tuple[str, int, str]

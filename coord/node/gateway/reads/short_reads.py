@@ -12,6 +12,7 @@ from coord.model.errors import (
     CoordError,
     NoNodeError,
     StorageError,
+    UnimplementedError,
 )
 from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.znode import Stat
@@ -64,9 +65,12 @@ class ShortReads:
                 body = self.exists(conn, request, True)
             elif kind is rq.GetAcl:
                 body = self._get_acl(conn, request)
-            else:
-                # The request is a sync, which is served only after this server has caught up.
+            elif kind is rq.Sync:
+                # A sync is served only after this server has caught up.
                 body = (request.path,)
+            else:
+                unknown = UnimplementedError(f"unknown operation {kind.__name__}")
+                return conn.codec.error(xid, self._tree.reader.revision, unknown)
         except UnloadedAclError:
             body = ()
         except StorageError:

@@ -16,6 +16,7 @@ from coord.model.authorization import QUOTA_PREFIX
 from coord.model.commands import ACL_ENTRIES_AT_ONCE
 from coord.model.inheritance import inherits_from, with_inherited_acl
 from coord.model.limits import COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX
+from coord.model.operations import Effect, with_effect
 from coord.model.steps import Steps, to_end
 from coord.model.znode import CreateMode
 from coord.node.core.lock_paths import is_old_contender, keep_lock_path
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 _BARE_WRITES: Final = frozenset({rq.Set, rq.Delete})
 """The writes that carry no ACL."""
-_WRITES_NOTHING: Final = frozenset({rq.Delete, rq.Check, rq.Compare, rq.Guard, rq.Refuse})
+_WRITES_NOTHING: Final = with_effect(Effect.CONDITION) | {rq.Delete}
 """A transaction of only these operations, such as a lock release, is accepted even when the disk or
 the storage quota is full."""
 _PERSISTENT: Final = int(CreateMode.PERSISTENT)

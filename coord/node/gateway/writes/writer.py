@@ -12,6 +12,7 @@ from coord.model import requests as rq
 from coord.model.authorization import LOGIN_REQUIRED
 from coord.model.errors import OK, CoordError, NoAuthError, SequenceGapError, TooLargeError
 from coord.model.events import ChangeKind
+from coord.model.operations import SEQUENCED
 from coord.node.gateway.base import read_only
 from coord.node.gateway.base.connection import Phase, Waiting
 from coord.node.gateway.writes.encoding import (
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.writes.window import Window
     from coord.store.apply.applied import Applied, AppliedBatch
 
-WRITES: Final = frozenset({rq.Set, rq.Create, rq.Delete, rq.SetAcl, rq.Multi, rq.Close})
+WRITES: Final = SEQUENCED
 _ACL: Final = int(ChangeKind.ACL)
 _GAP: Final = SequenceGapError.code
 _DECIDE_LATER_WRITES: Final = frozenset({rq.Auth, rq.Sasl, rq.HangUp})

@@ -1,0 +1,204 @@
+"""Declares each operation: its effect, the permission that it needs and what is audited.
+
+The role checks, the dispatcher, read-only mode, the audit log and the statistics derive their sets
+of operations from the two tables here. They do so at import, so a request costs them only a lookup.
+A server refuses an operation that is not declared.
+
+See "Adding an opcode" in ``docs/internals/architecture.md``.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Final, NamedTuple
+
+from coord.model import acl
+from coord.model import requests as rq
+
+
+class Effect(Enum):
+    """What an operation does. This decides how it is served, and when it is audited."""
+
+    WRITE = "write"
+    """Changes znodes through a log entry, exactly once and in session order."""
+    CONDITION = "condition"
+    """Occurs only inside a multi, which it can cause to fail."""
+    CLUSTER_CHANGE = "cluster change"
+    """Changes something other than znodes, such as the members, the accounts or the snapshots."""
+    ZNODE_READ = "znode read"
+    """Reads one znode. The request has a ``path`` and a read ``level``."""
+    READ = "read"
+    """Any other read, or the start of a watch."""
+    SENSITIVE_READ = "sensitive read"
+    """An administrative read that is audited even if other reads are not."""
+    LOGIN = "login"
+    """Presents a credential."""
+    SESSION = "session"
+    """Concerns only the caller's own session, connection or existing watches."""
+
+
+ALWAYS_AUDITED: Final = (Effect.WRITE, Effect.CLUSTER_CHANGE, Effect.SENSITIVE_READ, Effect.LOGIN)
+"""Operations with another effect are recorded only if they are denied or ``audit.reads`` is set."""
+
+
+class Needs(Enum):
+    """What is checked before an operation's handler runs. ACLs are always left to the handler."""
+
+    NOTHING = "nothing"
+    """The request reaches its handler without a login, even if ``auth.required`` is set."""
+    LOGIN = "login"
+    """A login if ``auth.required`` is set, as for all values below. The handler must check the
+    caller's roles for anything that it reveals or changes."""
+    READ = "read"
+    """A user's roles must grant this permission on the request's ``path``. The same holds for the
+    next four values."""
+    WRITE = "write"
+    CREATE = "create"
+    DELETE = "delete"
+    ADMIN = "admin"
+    READ_AT_OR_BELOW = "read at or below"
+    """As READ, but a grant below ``path`` is enough. The handler filters what it sends."""
+    EACH_PART = "each part"
+    """Each operation in the request's first field is checked as if it had been sent alone."""
+
+
+PERMISSION_OF: Final = {
+    Needs.READ: acl.READ,
+    Needs.WRITE: acl.WRITE,
+    Needs.CREATE: acl.CREATE,
+    Needs.DELETE: acl.DELETE,
+    Needs.ADMIN: acl.ADMIN,
+}
+
+
+class Declaration(NamedTuple):
+    """An operation that has a request class of its own."""
+
+    opcode: int
+    effect: Effect
+    needs: Needs
+    """For a write or a condition, this decides the results of log entries and must never change."""
+    audited: tuple[str, ...]
+    """The request's fields that its audit record shows. Never list a value or a credential."""
+
+
+_PATH: Final = ("path",)
+
+OPERATIONS: Final[dict[type, Declaration]] = {
+    rq.Create: Declaration(rq.CREATE, Effect.WRITE, Needs.CREATE, _PATH),
+    rq.Delete: Declaration(rq.DELETE, Effect.WRITE, Needs.DELETE, _PATH),
+    rq.Set: Declaration(rq.SET, Effect.WRITE, Needs.WRITE, _PATH),
+    rq.SetAcl: Declaration(rq.SET_ACL, Effect.WRITE, Needs.ADMIN, ("path", "acl")),
+    rq.Multi: Declaration(rq.MULTI, Effect.WRITE, Needs.EACH_PART, ()),
+    rq.Check: Declaration(rq.CHECK, Effect.CONDITION, Needs.READ, _PATH),
+    rq.Compare: Declaration(rq.COMPARE, Effect.CONDITION, Needs.READ, _PATH),
+    rq.Guard: Declaration(rq.GUARD, Effect.CONDITION, Needs.READ, _PATH),
+    rq.Refuse: Declaration(rq.REFUSE, Effect.CONDITION, Needs.LOGIN, ()),
+    rq.Get: Declaration(rq.GET, Effect.ZNODE_READ, Needs.READ, _PATH),
+    rq.Exists: Declaration(rq.EXISTS, Effect.ZNODE_READ, Needs.READ, _PATH),
+    rq.Children: Declaration(rq.CHILDREN, Effect.ZNODE_READ, Needs.READ, _PATH),
+    rq.GetAcl: Declaration(rq.GET_ACL, Effect.ZNODE_READ, Needs.READ, _PATH),
+    rq.MultiRead: Declaration(rq.MULTI_READ, Effect.READ, Needs.EACH_PART, ()),
+    rq.Ephemerals: Declaration(rq.EPHEMERALS, Effect.READ, Needs.LOGIN, ()),
+    rq.CountDescendants: Declaration(rq.COUNT_DESCENDANTS, Effect.READ, Needs.READ, _PATH),
+    rq.Sync: Declaration(rq.SYNC, Effect.READ, Needs.LOGIN, _PATH),
+    rq.Watch: Declaration(rq.WATCH, Effect.READ, Needs.READ_AT_OR_BELOW, _PATH),
+    rq.AddWatch: Declaration(rq.ADD_WATCH, Effect.READ, Needs.READ_AT_OR_BELOW, _PATH),
+    rq.ListWatch: Declaration(rq.LIST_WATCH, Effect.READ, Needs.READ, _PATH),
+    rq.Unwatch: Declaration(rq.UNWATCH, Effect.SESSION, Needs.LOGIN, ()),
+    rq.RemoveWatches: Declaration(rq.REMOVE_WATCHES, Effect.SESSION, Needs.LOGIN, _PATH),
+    rq.CheckWatches: Declaration(rq.CHECK_WATCHES, Effect.SESSION, Needs.LOGIN, _PATH),
+    rq.SetWatches: Declaration(rq.SET_WATCHES, Effect.SESSION, Needs.LOGIN, ()),
+    rq.WhoAmI: Declaration(rq.WHO_AM_I, Effect.SESSION, Needs.LOGIN, ()),
+    rq.Takeover: Declaration(rq.TAKEOVER, Effect.SESSION, Needs.LOGIN, ()),
+    rq.Connect: Declaration(rq.CONNECT, Effect.SESSION, Needs.NOTHING, ()),
+    rq.Ping: Declaration(rq.PING, Effect.SESSION, Needs.NOTHING, ()),
+    rq.Close: Declaration(rq.CLOSE, Effect.SESSION, Needs.NOTHING, ()),
+    rq.Auth: Declaration(rq.AUTH, Effect.LOGIN, Needs.NOTHING, ("scheme",)),
+    rq.Sasl: Declaration(rq.SASL, Effect.LOGIN, Needs.NOTHING, ()),
+    rq.Reconfig: Declaration(
+        rq.RECONFIG, Effect.CLUSTER_CHANGE, Needs.LOGIN, ("joining", "leaving", "members")
+    ),
+}
+"""Every request class but ``Admin`` (see below) and ``HangUp``, which is no operation."""
+
+
+class Caller(Enum):
+    """Who may reach the handler of an administrative operation."""
+
+    ANYONE = "anyone"
+    LOGGED_IN = "logged in"
+    """As ``Needs.LOGIN``: any further check is the handler's."""
+    BACKUP = "backup"
+    """An operator, or a user with the backup grant."""
+    OPERATOR = "operator"
+    """For operations that change the cluster, or that show data regardless of its ACLs."""
+
+
+class AdminDeclaration(NamedTuple):
+    """An operation that is sent as an ``Admin`` request. All of its arguments are audited."""
+
+    effect: Effect
+    caller: Caller
+    leader_only: bool = False
+    """A follower checks the caller and forwards the request to the leader."""
+    waits_for_events: bool = False
+    """The request waits while a watch of its connection replays missed events. Otherwise its reply
+    could show the client a change before the change's event."""
+    masked: tuple[str, ...] = ()
+    """Arguments that the audit log must mask, although their names do not suggest a secret."""
+
+
+ADMIN: Final[dict[int, AdminDeclaration]] = {
+    rq.STATUS: AdminDeclaration(Effect.READ, Caller.ANYONE),
+    rq.DIGEST: AdminDeclaration(Effect.READ, Caller.LOGGED_IN),
+    rq.MEMBERS: AdminDeclaration(Effect.READ, Caller.LOGGED_IN),
+    rq.DIAGNOSTICS: AdminDeclaration(Effect.READ, Caller.LOGGED_IN),
+    rq.ACTIVITY: AdminDeclaration(Effect.READ, Caller.LOGGED_IN),
+    rq.USAGE: AdminDeclaration(Effect.READ, Caller.LOGGED_IN),
+    # The text may be part of a znode's value, for example in a search for a leaked password.
+    rq.SEARCH: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, masked=("text",)),
+    rq.HISTORY: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
+    rq.WHY_SESSION: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
+    rq.RESULT_OF: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
+    rq.SESSIONS: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
+    # These two handlers require an operator, unless a user manages its own password or tokens.
+    rq.ACCOUNTS: AdminDeclaration(Effect.SENSITIVE_READ, Caller.LOGGED_IN),
+    rq.ACCOUNT_CHANGE: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.LOGGED_IN),
+    # A download is audited once, at BACKUP. BACKUP_READ needs the checksum that BACKUP returns.
+    rq.BACKUP: AdminDeclaration(Effect.SENSITIVE_READ, Caller.BACKUP),
+    rq.BACKUP_READ: AdminDeclaration(Effect.READ, Caller.BACKUP),
+    rq.LOG_TAIL: AdminDeclaration(Effect.SENSITIVE_READ, Caller.OPERATOR),
+    rq.SNAPSHOT: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.OPERATOR),
+    rq.DROP_HISTORY: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.OPERATOR),
+    rq.MEMBER_CHANGE: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.OPERATOR, leader_only=True),
+    rq.TRANSFER: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.OPERATOR, leader_only=True),
+    rq.FINALIZE_UPGRADE: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.OPERATOR, leader_only=True),
+}
+
+
+def with_effect(*effects: Effect) -> frozenset[type]:
+    """The request classes that have one of these effects."""
+    return frozenset(kind for kind, it in OPERATIONS.items() if it.effect in effects)
+
+
+def needing(needs: Needs) -> frozenset[type]:
+    """The request classes that are declared with ``needs``."""
+    return frozenset(kind for kind, it in OPERATIONS.items() if it.needs is needs)
+
+
+def role_permissions(*effects: Effect) -> dict[type, int]:
+    """The permission that roles must grant on the ``path`` of each request class that has one of
+    these effects. Classes that need no such permission are left out."""
+    return {
+        kind: PERMISSION_OF[it.needs]
+        for kind, it in OPERATIONS.items()
+        if it.effect in effects and it.needs in PERMISSION_OF
+    }
+
+
+SEQUENCED: Final[frozenset[type]] = with_effect(Effect.WRITE) | {rq.Close}
+"""The requests that use up one of their session's sequence numbers."""
+ZNODE_WRITES: Final[tuple[type, ...]] = tuple(role_permissions(Effect.WRITE))
+"""The writes that change the one znode at their ``path``."""
+ZNODE_WRITE_OPCODES: Final = frozenset(OPERATIONS[kind].opcode for kind in ZNODE_WRITES)
