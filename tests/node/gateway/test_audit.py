@@ -8,6 +8,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.acl import Acl
+from coord.model.operations import ADMIN
 from coord.node.gateway.auth.audit import Audit
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.server import NativeCodec
@@ -115,13 +116,33 @@ def test_hanging_up_hides_nothing():
 
 
 def test_administrative_calls():
-    """Changes and refusals are recorded with their harmless arguments only."""
+    """Changes and refusals are recorded with their secrets masked."""
     single, records = _audited(super_digest=digest_of("super:secret"))
     peer = single.client()
     peer.call(rq.Admin(rq.STATUS, {}))
     peer.call(rq.Admin(rq.TRANSFER, {"to": 2, "secret": "hunter2"}))
     assert records.outline() == [("transfer", None, "denied")]
-    assert records[0]["arguments"] == {"to": 2}
+    assert records[0]["arguments"] == {"to": 2, "secret": "***"}
+
+
+@pytest.mark.parametrize("op", ADMIN)
+def test_every_admin_argument_is_recorded_or_masked(op):
+    """This includes arguments that no operation has yet."""
+    single, records = _audited(reads=True)
+    shown = {"kerberos": False, "addresses": [[4, "a:1", "a:2", 0]], "new_option": "x"}
+    secrets = dict.fromkeys(("password", "Old_Passwd", "secret", "token", "credentials"), "hunter2")
+    secrets["binary"] = b"hunter2"
+    token = f"coord_{'0' * 16}_"
+    single.client().call(rq.Admin(op, shown | secrets | {f"{token}abc": [f"{token}abc"]}))
+    masked = dict.fromkeys(secrets, "***") | {f"{token}***": [f"{token}***"]}
+    assert records[-1]["arguments"] == shown | masked
+
+
+def test_the_text_of_a_search_is_masked():
+    """It may be part of a znode's value."""
+    single, records = _audited(reads=True)
+    assert single.client().call(rq.Admin(rq.SEARCH, {"path": "/", "text": "hunter2"})).code == 0
+    assert records[-1]["arguments"] == {"path": "/", "text": "***"}
 
 
 def test_credentials_in_odd_places_stay_out():

@@ -4,8 +4,9 @@ Every reply is encoded by its connection's codec, so auditing wraps that codec i
 records the result. No request handler can forget to audit, and the handlers do no extra work if
 auditing is off.
 
-Records are built from an allowlist of request fields. They never include znode values or
-credentials, nor error messages, which may quote a value or a credential.
+A record has the request fields that ``coord.model.operations`` declares, or every argument of an
+administrative call with its secrets masked. Records never include znode values or credentials, nor
+error messages, which may quote a value or a credential.
 """
 
 from __future__ import annotations
@@ -25,6 +26,15 @@ from coord.model.errors import (
     NoAuthError,
     TransactionError,
 )
+from coord.model.operations import (
+    ADMIN,
+    ALWAYS_AUDITED,
+    OPERATIONS,
+    Effect,
+    Needs,
+    needing,
+    with_effect,
+)
 from coord.node.gateway.auth.identity import is_digest_of, user_names
 
 if TYPE_CHECKING:
@@ -41,22 +51,14 @@ TEXT_CHARS_MAX: Final = 4_096
 """Longer text is shortened, so that an oversized request cannot fill the audit log."""
 ITEMS_MAX: Final = 256
 _DENIALS: Final = frozenset({NoAuthError.code, AuthFailedError.code})
-_WRITES: Final = frozenset({"create", "delete", "set", "set_acl", "multi", "reconfig"})
-_LOGINS: Final = frozenset({"auth", "sasl"})
-_ADMIN_READS: Final = frozenset({
-    rq.HISTORY, rq.WHY_SESSION, rq.RESULT_OF, rq.STATUS, rq.DIGEST, rq.MEMBERS, rq.SESSIONS,
-    rq.DIAGNOSTICS, rq.ACTIVITY, rq.USAGE, rq.SEARCH,
-})  # fmt: skip
-"""The administrative calls that count as reads. They are recorded only if they are denied or
-``Audit.reads`` is set."""
-_ADMIN_ARGUMENTS: Final = frozenset({
-    "access", "action", "add_roles", "certificate", "dry_run", "force", "grants", "id", "joining",
-    "kind", "leaving", "name", "path", "remove_roles", "role", "sasl", "session", "through", "to",
-    "ttl_ms",
-})  # fmt: skip
-"""The arguments that the record of an administrative call includes. Others may hold secrets."""
+_WRITES: Final = with_effect(Effect.WRITE, Effect.CLUSTER_CHANGE)
+_LOGINS: Final = with_effect(Effect.LOGIN)
+_ALWAYS: Final = with_effect(*ALWAYS_AUDITED)
+_HAS_PARTS: Final = needing(Needs.EACH_PART)
+_MASK: Final = "***"
+_SECRET_NAME: Final = re.compile("passw|secret|token|credential", re.IGNORECASE)
+"""Matches part of an argument's name, so that a new one such as ``old_password`` is masked too."""
 _TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
-_FIELDS: Final = ("path", "scheme", "joining", "leaving", "members")
 _OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
 
 
@@ -109,7 +111,7 @@ class Audit:
             code = next((one for one in detail if one in _DENIALS), code)
         elif kind is rq.MultiRead and code == OK:
             code = next((one[0] for one in detail if one[0] in _DENIALS), OK)
-        is_denied = code in _DENIALS or (code != OK and _name(kind) in _LOGINS)
+        is_denied = code in _DENIALS or (code != OK and kind in _LOGINS)
         if kind is rq.Sasl and code == OK and conn.sasl.is_unfinished:
             return  # Only the challenge was sent.
         # The HTTP server audits its reads and denials itself (``coord.server.http.audit``), because
@@ -123,7 +125,7 @@ class Audit:
         record["result"] = "denied" if is_denied else "allowed"
         if code != OK:
             record["error"] = _name(BY_CODE.get(code, CoordError)).removesuffix("_error")
-        elif record["op"] in _WRITES:
+        elif kind in _WRITES:
             record["revision"] = revision
             _name_created(record, request, detail)
         self.sink.write(record)
@@ -173,45 +175,50 @@ def _snake_case(name: str) -> str:
 
 def _is_always_recorded(request: Any) -> bool:
     if type(request) is rq.Admin:
-        # A backup download is recorded once, at its BACKUP request. The BACKUP_READ requests that
-        # follow cannot be made without the checksum that BACKUP returns.
-        return request.op not in _ADMIN_READS and request.op != rq.BACKUP_READ
-    name = _name(type(request))
-    return name in _WRITES or name in _LOGINS
+        return request.op not in ADMIN or ADMIN[request.op].effect in ALWAYS_AUDITED
+    return type(request) in _ALWAYS
 
 
 def _what(request: Any) -> Record:
     kind = type(request)
-    if kind is rq.HangUp or isinstance(request, CoordError):
-        return {"op": "invalid"}
     if kind is rq.Admin:
-        arguments = {
-            key: _argument(value)
-            for key, value in request.arguments.items()
-            if key in _ADMIN_ARGUMENTS and value is not None
-        }
-        if request.arguments.get("password") is not None:
-            arguments["password"] = "***"  # noqa: S105
-        return {"op": _OPCODES.get(request.op, str(request.op)), "arguments": arguments}
+        return {"op": _OPCODES.get(request.op, str(request.op)), "arguments": _arguments(request)}
+    if kind not in OPERATIONS:
+        return {"op": "invalid"}
     what: Record = {"op": _name(kind)}
-    for field in _FIELDS:
-        if value := getattr(request, field, ""):
+    for field in OPERATIONS[kind].audited:
+        value = getattr(request, field)
+        if field == "acl":
+            what[field] = [_entry(entry) for entry in value[:ITEMS_MAX] if type(entry) is Acl]
+        elif type(value) is not str:
+            what[field] = _argument(value)
+        elif value:
             what[field] = clip(value)
-    if kind is rq.Multi or kind is rq.MultiRead:
+    if kind in _HAS_PARTS:
         what["operations"] = [_what(operation) for operation in request[0]]
-    elif kind is rq.SetAcl:
-        what["acl"] = [_entry(entry) for entry in request.acl[:ITEMS_MAX] if type(entry) is Acl]
     elif kind is rq.Auth and request.scheme == "digest" and b":" in request.credential:
         what["user"] = clip(request.credential.partition(b":")[0].decode(errors="replace"))
     return what
 
 
+def _arguments(request: rq.Admin) -> Record:
+    masked = ADMIN[request.op].masked if request.op in ADMIN else ()
+    arguments: Record = {}
+    for key, value in request.arguments.items():
+        if value is not None:
+            name = clip(key)
+            is_secret = name in masked or _SECRET_NAME.search(name) is not None
+            arguments[name] = _MASK if is_secret else _argument(value)
+    return arguments
+
+
 def _argument(value: Any) -> Any:
+    """Return a value as JSON. Bytes are masked: they may be a secret or a znode's value."""
     if isinstance(value, list | tuple):
         return [_argument(item) for item in value[:ITEMS_MAX]]
     if isinstance(value, str):
         return clip(value)
-    return value if isinstance(value, int) else None
+    return value if value is None or isinstance(value, int) else _MASK
 
 
 def _entry(entry: Acl) -> str:
