@@ -9,24 +9,23 @@ sys.path.insert(0, str(Path(__file__).parent / "_ext"))
 
 project = "coord"
 author = "the coord maintainers"
-extensions = ["myst_parser", "sphinx.ext.autodoc", "python_links"]
+extensions = [
+    "myst_parser",
+    "sphinx.ext.autodoc",
+    "command_reference",
+    "fitted_tables",
+    "python_links",
+    "repository_pages",
+]
 root_doc = "index"
 html_theme = "furo"
+html_static_path = ["_static"]
 html_title = "coord"
 html_copy_source = False
 html_show_sphinx = False
 python_maximum_signature_line_length = 90
 python_use_unqualified_type_names = True
 toc_object_entries_show_parents = "hide"
-myst_heading_anchors = 3
-suppress_warnings = ["myst.xref_missing"]  # links out of docs/; tests/test_docs.py checks them
+myst_heading_anchors = 4
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
-
-import sys  # noqa: E402
-from pathlib import Path  # noqa: E402
-
-sys.path.insert(0, str(Path(__file__).parent / "_ext"))
-extensions += ["command_reference", "fitted_tables", "repository_pages"]
-html_static_path = ["_static"]
-myst_heading_anchors = 4
