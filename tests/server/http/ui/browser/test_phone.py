@@ -9,6 +9,7 @@ import pytest
 from coord.model.acl import ALL, OPEN, Acl
 from coord_client import CreateMode, digest_id
 from coord_client.discovery import Instance
+from coord_client.sync import connect
 
 CUT_OFF = """() => {
   const root = document.querySelector("dialog") ?? document.body;
@@ -36,7 +37,7 @@ def heading_of(page, text):
 
 
 @pytest.mark.parametrize(("width", "height"), [(390, 844), (320, 568), (1024, 768)])
-def test_nothing_is_cut_off(tab, client, width, height):
+def test_nothing_is_cut_off(tab, cluster, client, width, height):
     """The columns "Status" and "Changed by" used to lie beyond the edge of the screen."""
     top, page = f"/phone{width}", tab.page
     path = f"{top}/{LONG}"
@@ -46,7 +47,8 @@ def test_nothing_is_cut_off(tab, client, width, height):
     client.create(f"{path}/{LONG}", mode=CreateMode.EPHEMERAL)
     gone = f"{path}/gone_{LONG}"
     client.create(f"{gone}/earlier", make_parents=True)
-    client.delete(f"{gone}/earlier")
+    with connect(cluster.hosts) as other:  # The same session's delete would be undone unasked.
+        other.delete(f"{gone}/earlier")
     client.set(gone, LONG.encode())
     client.delete(gone)
     record = Instance(service="api", address="10.0.0.1", port=80, healthy=False, failure=LONG)
