@@ -26,6 +26,7 @@ html_show_sphinx = False
 python_maximum_signature_line_length = 90
 python_use_unqualified_type_names = True
 toc_object_entries_show_parents = "hide"
+smartquotes = False  # Quoted values must survive being copied into code.
 myst_heading_anchors = 4
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
