@@ -1,10 +1,9 @@
 """A TCP proxy that applies the network state to one link.
 
-It is what a network does to TCP, in user space and without privileges: what is sent over a cut path
-waits and arrives late if the path heals soon; after GIVE_UP_S both ends see their connection break,
-as they would by their time-outs. Where the stream consists of frames (u32 big-endian length first),
-whole frames can also be lost, doubled or overtaken, on this connection or, once it has broken, on
-the next one over the same path.
+It imitates a faulty network without needing privileges. Data that is sent over a blocked path
+waits, and arrives late if the path heals soon. After GIVE_UP_S the connection is reset, as if it
+had timed out. If the stream consists of frames, each preceded by its length as a big-endian u32,
+the proxy can also drop, duplicate or reorder them, even into the next connection over that path.
 """
 
 from __future__ import annotations

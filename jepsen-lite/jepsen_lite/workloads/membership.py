@@ -25,7 +25,7 @@ CHANGES: Final = 0
 """Which worker is the operator."""
 VOTERS_MIN: Final = 2
 """No server is removed if fewer voters than this would remain."""
-MENDS: Final = 0.5
+RESTORES: Final = 0.5
 """The share of the operator's steps that restore a missing voter, if there is one."""
 REMOVES: Final = 0.1
 """The probability that such a step removes a voter if none is missing."""
@@ -50,7 +50,7 @@ class Membership(Workload):
 
     async def step(self, worker: Worker) -> None:
         is_operator = worker.process % worker.workers == CHANGES
-        if is_operator and worker.rng.random() < MENDS:
+        if is_operator and worker.rng.random() < RESTORES:
             await self._change(worker)
         else:
             await worker.perform("read", None, None, lambda: _read(worker.store))
