@@ -154,8 +154,8 @@ chart() {
   helm package "$source" --app-version "$version" --destination "$work"
   helm lint --strict "$work/$file"
 
-  docker run --rm --network none --user "$(id -u):$(id -g)" --volume "$work:/work" "$image" \
-    certs init --dir /work/certs \
+  docker run --rm --network none --user "$(id -u):$(id -g)" --volume "$work:/out" "$image" \
+    certs init --dir /out/certs \
     --server 1,2,3=coord,coord-0.coord-peers,coord-1.coord-peers,coord-2.coord-peers >/dev/null
   kubectl --context "$1" create namespace "coord-release-$$"
   namespace=coord-release-$$
