@@ -64,7 +64,7 @@ CONTROLS: Final[dict[str, Control]] = {
         workload="log_compactions",
     ),
     "names-not-synced": Control(
-        "coord.store.engine.lmdb_kv",
+        "coord.store.engine.durability",
         "    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         "    return\n    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)",
         is_recorded=True,
