@@ -208,6 +208,6 @@ def test_an_undeclared_request_is_refused():
 def test_apply_stops_at_a_write_whose_permission_it_does_not_know(write, monkeypatch):
     """Skipping the check would let the write bypass roles."""
     peer = _user("/other", "admin")
-    monkeypatch.setattr(tree, "_ROLE_NEEDS", {})
+    monkeypatch.delitem(tree._ROLE_NEEDS, rq.SET)
     assert peer.call(write) is None
     assert isinstance(peer.single.fatal, NewerFormatError)
