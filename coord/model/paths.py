@@ -67,6 +67,11 @@ _broken_rule_of_long: Final = lru_cache(2)(_broken_rule)
 """A request can have its path checked several times, and a megabyte takes 6 ms."""
 
 
+def is_inside(path: str, root: str) -> bool:
+    """Whether ``path`` is ``root`` or one of its descendants."""
+    return root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
+
+
 def parent_of(path: str) -> str:
     """The parent's path; the root is its own parent."""
     cut = path.rfind("/")

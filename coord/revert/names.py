@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from coord.model.paths import ROOT, SEQUENCE_WIDTH, parent_of
-
-
-def is_within(path: str, root: str) -> bool:
-    """Whether ``path`` is ``root`` or one of its descendants."""
-    return root in (ROOT, path) or path.startswith(f"{root}/")
+from coord.model.paths import ROOT, SEQUENCE_WIDTH, is_inside, parent_of
 
 
 def is_system(path: str) -> bool:
     """Whether the znode belongs to the server."""
-    return is_within(path, "/zookeeper")
+    return is_inside(path, "/zookeeper")
 
 
 def ancestors_of(path: str) -> Iterator[str]:

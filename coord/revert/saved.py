@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 from coord.model.acl import ALL, CREATE, DELETE, WRITE, Acl
 from coord.model.errors import NoNodeError
-from coord.model.paths import ROOT, check_path, parent_of
+from coord.model.paths import ROOT, check_path, is_inside, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import CreateMode
-from coord.revert.names import ancestors_of, is_system, is_within, sequence_number
+from coord.revert.names import ancestors_of, is_system, sequence_number
 from coord.revert.past import EMPTY, Changed, Past, State
 from coord.revert.plan import is_redacted
 
@@ -74,7 +74,7 @@ def _moved(saved: Saved, root: str) -> Steps[dict[str, State]]:
         yield
         if path == saved.root:
             moved[root] = state
-        elif is_within(path, saved.root) and (root == saved.root or not is_system(path)):
+        elif is_inside(path, saved.root) and (root == saved.root or not is_system(path)):
             new = root.removesuffix(ROOT) + path.removeprefix(saved.root.removesuffix(ROOT))
             check_path(new)
             moved[new] = state

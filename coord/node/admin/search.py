@@ -17,11 +17,11 @@ from urllib.parse import unquote_to_bytes
 from coord.model import authorization
 from coord.model.errors import BadArgumentsError, NoNodeError
 from coord.model.limits import KIB
-from coord.model.paths import ROOT
+from coord.model.paths import ROOT, is_inside
 from coord.model.steps import Steps
 from coord.model.unpacking import GZIP_MAGIC, Unpacking
 from coord.node.admin.arguments import integer_in
-from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, is_inside, roots_of
+from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
 from coord.protocol.native.search import FOUND_MAX, SCOPES, TEXT_MAX
 from coord.store.tables.znode_record import packed_acl_of
 

@@ -13,17 +13,12 @@ from typing import TYPE_CHECKING, Any
 from coord.model import authorization
 from coord.model.acl import READ
 from coord.model.errors import BadArgumentsError
-from coord.model.paths import ROOT, check_path, join
+from coord.model.paths import check_path, is_inside, join
 from coord.model.steps import Steps
 from coord.model.znode import Stat
 
 if TYPE_CHECKING:
     from coord.store.query.reader import TreeReader
-
-
-def is_inside(path: str, root: str) -> bool:
-    """Whether ``path`` is ``root`` or one of its descendants."""
-    return root in (ROOT, path) or (path.startswith(root) and path[len(root)] == "/")
 
 
 def cursor_of(arguments: dict[str, Any], root: str) -> str:

@@ -17,10 +17,10 @@ from coord.model import authorization
 from coord.model.acl import READ, unpack
 from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES, KIB, REVISION_MAX
-from coord.model.paths import ROOT, join, parent_of
+from coord.model.paths import ROOT, is_inside, join, parent_of
 from coord.model.steps import Steps
 from coord.node.admin.arguments import integer_in
-from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, is_inside, roots_of
+from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
 from coord.protocol.native.usage import DEPTH_MAX
 from coord.store.query.history import changes_on_demand
 from coord.store.tables.journal_rows import CHANGE

@@ -28,7 +28,7 @@ from coord.model.errors import (
     ResultUnknownError,
 )
 from coord.model.limits import MIB, REVISION_MAX
-from coord.model.paths import check_path
+from coord.model.paths import check_path, is_inside
 from coord.model.steps import Steps
 from coord.protocol.framing import FrameSplitter
 from coord.protocol.native.client import encode_request
@@ -36,7 +36,6 @@ from coord.protocol.native.requests import decode_request
 from coord.revert import writes
 from coord.revert.deletes import add_deleted
 from coord.revert.moment import Moment
-from coord.revert.names import is_within
 from coord.revert.past import (
     Past,
     State,
@@ -191,7 +190,7 @@ async def _read_source(call: Call, history: _History, wanted: _Wanted) -> Past:
     check_path(source)
     if wanted.revision or wanted.revisions:
         raise BadArgumentsError("source cannot be combined with revision or revisions")
-    if is_within(source, path):
+    if is_inside(source, path):
         raise BadArgumentsError(f"cannot copy {source} onto itself or one of its ancestors")
     saved = await read_current(history.ask, source, wanted.recursive, history.check_size)
     if source not in saved:

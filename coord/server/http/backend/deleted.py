@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING, Final
 from coord.model import authorization
 from coord.model.acl import READ, unpack
 from coord.model.errors import NoAuthError
-from coord.model.paths import ROOT, name_of, parent_of
+from coord.model.paths import ROOT, is_inside, name_of, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import Stat
-from coord.revert.names import is_within
 from coord.revert.writes import SCRATCH
 from coord.store.query.backwards import changes_backwards
 
@@ -93,7 +92,7 @@ def start_of_deletes(node: NodeAccess, root: str, since: int, until: int) -> Ste
     deleting: dict[int, int] = {}  # The time of each session's earliest delete so far.
     for change in _changes(node, root, until):
         yield
-        if change is None or not is_within(change.path, root):
+        if change is None or not is_inside(change.path, root):
             continue
         path, row = change.path, change.row
         is_earlier, is_create = row.revision <= since, change.old_acl is None
