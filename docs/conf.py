@@ -12,7 +12,6 @@ author = "the coord maintainers"
 extensions = [
     "myst_parser",
     "sphinx.ext.autodoc",
-    "command_reference",
     "fitted_tables",
     "python_links",
     "repository_pages",

@@ -25,6 +25,8 @@ _ERRORS = {
 _RENAMED = {"Election": "LeaderElection", "Stream": "WatchStream"}
 # The first two alternatives consume code and existing links, which must stay as they are.
 _NAME = re.compile(r"``.*?``|`.*?`|\b[A-Z]\w+(?:\.[a-z_]+)?", re.DOTALL)
+# These parts are for git hosts. On the site they would repeat the docstrings.
+_GENERATED = re.compile(r"<!-- generated: .*?<!-- end -->", re.DOTALL)
 
 
 def _find(name: str) -> tuple[str, object] | None:
@@ -86,6 +88,8 @@ def _hide_reprs(*arguments: Any) -> tuple[str, str] | None:
 
 
 def _link_page(_app: Sphinx, page: str, source: list[str]) -> None:
+    if page.startswith("reference/python/"):
+        source[0] = _GENERATED.sub("", source[0])
     if page.startswith("reference/python"):
         for name, target in _ERRORS.items():
             source[0] = re.sub(rf"(?<=\s)`{name}`", f"{{py:exc}}`~{target}`", source[0])

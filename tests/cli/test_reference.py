@@ -12,7 +12,8 @@ import pytest
 from coord.app import failures
 from coord.cli.agent import config
 from coord.cli.common import exits
-from coord.cli.root import SECTIONS, root
+from coord.cli.common.option_help import CommonOption
+from coord.cli.root import root
 
 REPOSITORY = Path(__file__).parents[2]
 PAGE = (REPOSITORY / "docs/reference/cli.md").read_text(encoding="utf-8")
@@ -32,14 +33,16 @@ def _sections(name):
     return dict(each.split("\n", 1) for each in text.split("\n## ")[1:])
 
 
-@pytest.mark.parametrize("title", SECTIONS)
-def test_commands(title):
-    """Each section of ``coord --help`` has a page that generates exactly its commands."""
-    sections = _sections(title.lower().replace(" ", "-"))
+def test_commands():
+    """Each command has a section, and each of its own options is named there."""
+    text = "".join(page.read_text(encoding="utf-8") for page in COMMAND_PAGES.glob("*.md"))
+    sections = dict(each.split("\n", 1) for each in re.split(r"\n#+ ", text))
 
-    assert list(sections) == [f"coord {name}" for name in SECTIONS[title]]
-    for name in SECTIONS[title]:
-        assert f".. coord-command:: {name}\n" in sections[f"coord {name}"]
+    for name, command in list(_commands())[1:]:
+        for each in command.params:
+            if isinstance(each, click.Option) and not isinstance(each, CommonOption):
+                assert re.search(f"`{max(each.opts, key=len)}[` ]", sections[name]), name
+        assert f"Usage: `{name}" in sections[name]
 
 
 def test_help():
@@ -54,6 +57,9 @@ def test_common_options():
     listed = set(re.findall(r"(?m)^\| `(--[a-z-]+)`", PAGE))
 
     assert listed == {each.opts[0] for each in config.CONNECTION_PARAMS}
+    for name, command in _commands():
+        common = {each.opts[0] for each in command.params if isinstance(each, CommonOption)}
+        assert common in (listed, set()), name
 
 
 @pytest.mark.parametrize("kind", config.KINDS)
@@ -62,9 +68,9 @@ def test_agent_keys(kind):
     section = _sections("agent-file")[f"`[[{kind}]]`"]
     command = getattr(importlib.import_module(f"coord.cli.agent.{kind}"), config.KINDS[kind])
 
-    assert f".. agent-keys:: {kind}\n" in section
     for key, param in config.file_keys(command.task_params).items():
-        assert param.help if isinstance(param, click.Option) else f"`{key}`" in section, key
+        assert f"`{key}`" in section, key
+        assert not isinstance(param, click.Option) or param.help, key
 
 
 def test_environment_variables():

@@ -172,8 +172,8 @@ def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Tas
     \b
     Examples:
       coord cron '30 2 * * *' /cron/backup -- backup.sh --full
-      coord cron --history /cron/backup     show the recorded runs
-      coord cron --run-now /cron/backup     have one of the hosts start a run now
+      coord cron --history /cron/backup     # show the recorded runs
+      coord cron --run-now /cron/backup     # have one of the hosts start a run now
 
     \b
     Environment of COMMAND:

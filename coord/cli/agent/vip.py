@@ -66,7 +66,7 @@ def vip_command(
 
     Run the same command on each host. The elected host adds the IPv4 or IPv6 addresses and
     announces them. They move together when that host's check fails, a device goes down, coord is
-    stopped, or 'coord handover' asks for it. Write ADDRESS/PREFIX@DEV for an address that belongs
+    stopped, or `coord handover` asks for it. Write ADDRESS/PREFIX@DEV for an address that belongs
     on another device.
 
     If coord is killed, frozen or cut off from the cluster, the addresses are by default removed

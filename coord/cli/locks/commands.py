@@ -76,8 +76,8 @@ def elect_command(
     suspended (Ctrl-Z), COMMAND and its descendants get SIGTERM and then SIGKILL. If the
     leadership is already lost or coord is killed, they get SIGKILL at once.
 
-    With a health check, coord campaigns only while the check passes. A failing check or 'coord
-    handover' terminates COMMAND and gives up the leadership.
+    With a health check, coord campaigns only while the check passes. A failing check or `coord
+    handover` terminates COMMAND and gives up the leadership.
 
     With --ocf, coord starts, monitors and stops an OCF resource instead, and campaigns until it
     is stopped. To replace a leader that has crashed, it needs --fence-cmd or --assume-stopped.
