@@ -15,11 +15,13 @@ extensions = [
     "fitted_tables",
     "python_links",
     "repository_pages",
+    "search_scope",
 ]
 root_doc = "index"
 html_theme = "furo"
 html_static_path = ["_static"]
 html_title = "coord"
+html_search_scorer = str(Path(__file__).parent / "_ext/search_scorer.js")
 html_copy_source = False
 html_show_sphinx = False
 python_maximum_signature_line_length = 90

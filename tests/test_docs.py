@@ -101,3 +101,13 @@ def test_an_unlisted_page_in_a_subfolder_is_seen(tmp_path):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "page.md").touch()
     assert unlisted(tmp_path) == ["other/page.md"]
+
+
+@pytest.mark.parametrize("name", ["index.md", "reference/cli.md"])
+def test_a_git_host_shows_links_to_the_pages_of_a_toctree(name):
+    page = ROOT / "docs" / name
+    trees = "".join(_TOCTREE.findall(page.read_text(encoding="utf-8")))
+    listed = {f"{entry}.md" for entry in re.findall(r"^[^:\s]\S*$", trees, re.MULTILINE)}
+
+    assert listed
+    assert not listed - set(links(page))
