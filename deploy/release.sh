@@ -9,6 +9,7 @@
 #                                     that kubectl context, whose nodes must have the image
 #   deploy/release.sh publish TAG     push the images and the chart, and create the GitHub release;
 #                                     docker, helm and gh must be logged in
+#   deploy/release.sh newest TAG      print the highest version among TAG and the GitHub releases
 #
 # Files that pass their test are kept in build/release. Compiled wheels and the image are built for
 # this machine's architecture, and publish needs those of amd64 and arm64. The steps read these
@@ -18,9 +19,11 @@
 #   PORT                the first client port of the wheels' test cluster (default: 12181)
 #   BASE                the base image, as for `make image`; its Python needs a compiled wheel
 #   REGISTRY            the registry's host, for image, chart and publish
-#   GITHUB_REPOSITORY   OWNER/NAME, for the same steps
-#   GITHUB_SERVER_URL   the URL of the repository's host, for publish
+#   GITHUB_REPOSITORY   OWNER/NAME, for the same steps and newest
+#   GITHUB_SERVER_URL   the URL of the repository's host, for publish and newest
 set -euo pipefail
+
+tag_form='^v[0-9]+\.[0-9]+\.[0-9]+$'
 
 fail() {
   echo "release: $*" >&2
@@ -89,7 +92,7 @@ exercise() {
 }
 
 check() {
-  [[ $1 =~ ^v[0-9]+\.[0-9]+\.[0-9]+$ ]] || fail "a tag has the form v1.2.3, not $1"
+  [[ $1 =~ $tag_form ]] || fail "a tag has the form v1.2.3, not $1"
   [ "$1" = "v$version" ] || fail "the tag is $1, but coord/__init__.py has the version $version"
   [ "$1" = "v$chart_version" ] || fail "the tag is $1, but Chart.yaml has the version $chart_version"
   git show "$commit:CHANGELOG.md" | grep -xF "## $version" >/dev/null ||
@@ -235,6 +238,16 @@ Read the [changelog]($url/$GITHUB_REPOSITORY/blob/$tag/CHANGELOG.md#${version//.
 END
 }
 
+# TAG counts even if the listing does not have its release yet.
+newest() {
+  local url=${GITHUB_SERVER_URL:?set it to the URL of the host} tags
+  : "${GITHUB_REPOSITORY:?set it to OWNER/NAME}"
+  [[ $1 =~ $tag_form ]] || fail "a tag has the form v1.2.3, not $1"
+  tags=$(GH_HOST=${url#*://} gh api --paginate "repos/$GITHUB_REPOSITORY/releases" --jq \
+    '.[] | select(.draft | not) | .tag_name')
+  printf '%s\n' "$1" "$tags" | grep -E "$tag_form" | sort --version-sort | tail -n 1
+}
+
 clean_up() {
   local status=$?
   set +e
@@ -257,7 +270,7 @@ usage() { sed -n '2,/^set /s/^# \{0,1\}//p' "$0"; }
 
 case ${1:-}:$# in
   plain-wheel:1 | compiled-wheel:1) set -- wheel "${1%-wheel}" ;;
-  check:2 | image:1 | chart:2 | publish:2) ;;
+  check:2 | image:1 | chart:2 | publish:2 | newest:2) ;;
   -h:1 | --help:1) usage && exit ;;
   *) usage >&2 && exit 2 ;;
 esac

@@ -115,10 +115,29 @@ jobs:
           if-no-files-found: error
           overwrite: true
 
-  # Only this job may write. It builds nothing and installs no dependency.
+  site:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    # This upload cannot overwrite that of an earlier attempt, and deploy-pages refuses to choose
+    # between two of one name. A rerun of `pages` alone needs the name from the earlier attempt.
+    outputs:
+      artifact: site-${{ github.run_attempt }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: make docs
+      - uses: actions/upload-pages-artifact@v5
+        with:
+          name: site-${{ github.run_attempt }}
+          path: build/site
+          retention-days: 30 # A job can be rerun for that long. The default is one day.
+
+  # Only this job and the next may write. They build nothing and install no dependency.
   publish:
     if: github.event_name == 'push'
-    needs: [ci, chart]
+    needs: [ci, chart, site]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
@@ -139,3 +158,34 @@ jobs:
           docker login "${REGISTRY:?}" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           deploy/release.sh publish "$GITHUB_REF_NAME"
+
+  pages:
+    if: github.event_name == 'push'
+    needs: [publish, site]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    # Otherwise a newer release could deploy its site between this job's check and its deployment.
+    concurrency: pages
+    permissions:
+      contents: read
+      id-token: write
+      pages: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      # There is one site. A patch of an older version, or a late rerun, must not replace it.
+      - id: newest
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          tag=$(deploy/release.sh newest "$GITHUB_REF_NAME")
+          echo "tag=$tag" | tee -a "$GITHUB_OUTPUT"
+      - id: deploy
+        if: steps.newest.outputs.tag == github.ref_name
+        uses: actions/deploy-pages@v5
+        with:
+          artifact_name: ${{ needs.site.outputs.artifact }}

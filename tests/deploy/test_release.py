@@ -36,7 +36,7 @@ case $call in
   "docker tag"*) cp "$HOME/${2##*:}" "$HOME/${3##*:}" ;;
   "docker push"*) echo "$call from $(cat "$HOME/${2##*:}")" >>"$HOME/uploads" ;;
   "gh api"*/commits/*) echo "${TAGGED:-$(git rev-parse HEAD)}" ;;
-  "gh api"*/releases*) jq "${!#}" <<<"${RELEASES:-[]}" ;;
+  "gh api"*/releases*) jq --raw-output "${!#}" <<<"${RELEASES:-[]}" ;;
   *) echo "$call" >>"$HOME/uploads" ;;
 esac
 """
@@ -80,14 +80,16 @@ class Checkout:
     def publish(self, tag="v1.2.3", **variables):
         """The finished process, and the commands that uploaded something."""
         log = self._write("uploads", "")
-        done = subprocess.run(
-            [self.root / "deploy/release.sh", "publish", tag],
+        return self.run("publish", tag, **variables), log.read_text().splitlines()
+
+    def run(self, *words, **variables):
+        return subprocess.run(
+            [self.root / "deploy/release.sh", *words],
             env=self.environment | variables,
             capture_output=True,
             text=True,
             check=False,
         )
-        return done, log.read_text().splitlines()
 
     def refusal(self, *tag, **variables):
         """The message of an attempt that must fail before it uploads anything."""
@@ -180,8 +182,29 @@ def test_a_rerun_finishes_a_release_and_then_changes_nothing(checkout):
     assert (done.returncode, uploads) == (0, [])
 
 
-def test_the_only_job_that_may_write_waits_for_all_others():
-    """A new test job that it did not wait for could fail after the release is out."""
+@pytest.mark.parametrize(
+    ("published", "drafts", "newest"),
+    [
+        ([], [], "v1.2.3"),
+        (["v1.2.3", "v0.9.0"], [], "v1.2.3"),
+        (["v1.2.3", "v1.10.0", "v1.9.0"], [], "v1.10.0"),
+        (["v1.2.3", "v2.0.0-rc1", "weekly"], ["v2.0.0"], "v1.2.3"),
+    ],
+)
+def test_the_site_belongs_to_the_highest_released_version(checkout, published, drafts, newest):
+    """A patch of an older version is the latest release by date, but must not replace the site."""
+    releases = [{"tag_name": it, "draft": it in drafts} for it in published + drafts]
+    done = checkout.run("newest", "v1.2.3", RELEASES=json.dumps(releases))
+    assert (done.returncode, done.stdout) == (0, f"{newest}\n"), done.stderr
+
+
+def test_a_failed_lookup_does_not_make_a_release_the_newest(checkout):
+    done = checkout.run("newest", "v1.2.3", BROKEN="gh api")
+    assert (done.returncode, done.stdout) == (1, "")
+
+
+def test_the_jobs_that_may_write_wait_for_all_others_and_skip_a_rehearsal():
+    """A new test job that they did not wait for could fail after the release is out."""
     workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
     jobs = workflow["jobs"]
 
@@ -190,8 +213,21 @@ def test_the_only_job_that_may_write_waits_for_all_others():
         return {name}.union(*map(with_needed, [needs] if isinstance(needs, str) else needs))
 
     assert set(workflow["permissions"].values()) == {"read"}
-    assert [name for name, job in jobs.items() if "permissions" in job] == ["publish"]
-    assert with_needed("publish") == set(jobs)
+    assert [name for name, job in jobs.items() if "permissions" in job] == ["publish", "pages"]
+    assert with_needed("publish") == set(jobs) - {"pages"}
+    assert with_needed("pages") == set(jobs)
+    conditions = {name: job["if"] for name, job in jobs.items() if "if" in job}
+    assert conditions == dict.fromkeys(["publish", "pages"], "github.event_name == 'push'")
+
+
+def test_a_rerun_deploys_the_site_of_the_attempt_that_built_it():
+    """deploy-pages fails if it finds no artifact of the name, or two."""
+    jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]
+    upload, deploy = jobs["site"]["steps"][-1], jobs["pages"]["steps"][-1]
+
+    assert "github.run_attempt" in upload["with"]["name"]
+    assert jobs["site"]["outputs"]["artifact"] == upload["with"]["name"]
+    assert deploy["with"]["artifact_name"] == "${{ needs.site.outputs.artifact }}"
 
 
 def test_each_architecture_builds_wheels_and_an_image_under_its_own_name():
