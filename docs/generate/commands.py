@@ -56,11 +56,11 @@ def agent_keys(kind: str) -> Iterator[str]:
     if kind:
         module = importlib.import_module(f"coord.cli.agent.{kind}")
         params = getattr(module, config.KINDS[kind]).task_params
-        described = _options(_child(_ROOT, kind)).keys()
+        described = set(_options(_child(_ROOT, kind)))
         origin = "the command's options"
     else:
         params = [*config.CONNECTION_PARAMS, config.METRICS_PARAM]
-        described = {_row(it): it for it in config.CONNECTION_PARAMS}.keys()
+        described = {_row(it) for it in params if isinstance(it, CommonOption)}
         origin = "the [common options](../cli.md#common-options)"
     # Arguments have no help; the page explains them.
     keys = {key: it for key, it in config.file_keys(params).items() if isinstance(it, click.Option)}

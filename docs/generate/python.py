@@ -48,10 +48,10 @@ def members(name: str) -> Iterator[str]:
     """An enum's members. Their docstrings exist only in the source."""
     enum = pkgutil.resolve_name(name)
     module = ast.parse((_REPOSITORY / _file(enum.__module__)).read_text(encoding="utf-8"))
-    (body,) = (it.body for it in module.body if getattr(it, "name", "") == enum.__name__)
+    classes = {it.name: it.body for it in module.body if isinstance(it, ast.ClassDef)}
     texts = {
         ast.unparse(member.targets[0]): ast.literal_eval(following.value)
-        for member, following in itertools.pairwise(body)
+        for member, following in itertools.pairwise(classes[enum.__name__])
         if isinstance(member, ast.Assign) and isinstance(following, ast.Expr)
     }
     rows = [(f"`{member}`", _prose(texts[member])) for member in enum.__members__]
