@@ -90,11 +90,6 @@ def per_write(stats: pstats.Stats, sets: int) -> Figures:
     }
 
 
-def measure(servers: Servers) -> Figures:
-    """One trial of ``bench.run``."""
-    return per_write(profile(servers, SETS), SETS)
-
-
 def main() -> None:
     """Count once and print the result."""
     parser = argparse.ArgumentParser(prog="python -m bench.calls", description=__doc__)

@@ -82,7 +82,6 @@ PROBES: Final = (
 )
 LOCK: Final = Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE)
 TAKEOVER: Final = Case("takeover", "kill -9 of a lock's holder", systems=("zookeeper", "coord"))
-CALLS: Final = Case("calls", "Python calls per lone write", systems=("coord",))
 FAILOVERS: Final = (
     Case("failover-kill", "kill -9 of the leader", systems=PUBLISHED_SYSTEMS),
     Case("failover-stop", "SIGSTOP of the leader", systems=PUBLISHED_SYSTEMS),
@@ -115,11 +114,11 @@ READ_LOADS: Final = (
 """Each load without and with ``zookeeper.linearizable_reads``, so that one run measures both."""
 WITH_LINEARIZABLE_READS: Final = READ_LOADS[1::2]
 READS: Final = (STALE_READS, *READ_LOADS)
-CASES: Final = (*LOADS, LOCK, TAKEOVER, *PROBES, *ON_LARGE_TREE, CALLS, *READS, *SLOW_LEADER)
+CASES: Final = (*LOADS, LOCK, TAKEOVER, *PROBES, *ON_LARGE_TREE, *READS, *SLOW_LEADER)
 NAMES: Final = tuple(case.name for case in CASES)
 GROUPS: Final = {
     "published": (
-        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, TAKEOVER.name, CALLS.name),
+        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, TAKEOVER.name),
         *(case.name for case in ON_LARGE_TREE if case.name != "failover-stop"),
     ),
     "reads": tuple(case.name for case in READS),
@@ -205,7 +204,6 @@ METRICS: Final = (
     _rate("mixed-64x1", "90 % get, 10 % set, 64 × 1", 1.6),
     Metric("set-64x1", "p99_us", "set, 64 × 1: p99", "ms", 0.5, False, scale=1e-3),
     Metric("set-1x1", "p50_us", "set, 1 × 1: p50", "ms", 1.0, False, scale=1e-3),
-    Metric(CALLS.name, "python_calls", CALLS.label, "calls", 0, False),
     Metric("fanout", "last_ms", "notify 5,000 watchers", "ms", 0.6, False),
     Metric("idle", "kib_per_session", "memory per idle session", "KiB", 0.5, False),
     Metric("memory", "anonymous_mib", "anonymous memory, 200,000 znodes", "MiB", 0.15, False),

@@ -13,9 +13,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from bench import calls, client, costs, long_commands, probes, slow_leader, stale_reads, takeover
+from bench import client, costs, long_commands, probes, slow_leader, stale_reads, takeover
 from bench.cases import (
-    CALLS,
     CASES,
     FAILOVERS,
     LOADS,
@@ -50,7 +49,6 @@ FILL_KEYS_PER_S: Final = 12_000
 PAUSE_S: Final = 0.25
 """Estimated time between two loads, to connect and to wait for background work."""
 LOCK_S: Final = 2.0
-CALLS_S: Final = 4.0
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
 
@@ -156,10 +154,6 @@ def plan(scale: Scale, systems: list[str], names: list[str]) -> list[Block]:
             for system in _rotated(systems, number)
             if case in SLOW_LEADER and system in case.systems
         ]
-    if CALLS in cases and "coord" in systems:
-        # One cluster serves all rounds, because the count does not depend on earlier work.
-        trial = Trial(0, "coord", CALLS.name, CALLS_S, calls.measure, calls.ProfiledCoord)
-        blocks.append([replace(trial, round=number) for number in range(scale.probe_rounds)])
     return [block for block in blocks if block]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Final
 
@@ -44,7 +44,7 @@ def _cell(one: Summary | None, unit: str) -> str:
         return "–"
     median, least, most = (number(x, unit) for x in (one.median, one.least, one.most))
     median += "×" if unit == "×" else ""
-    return f"{median} ({least}–{most})" if one.count > 1 else median
+    return median if least == most else f"{median} ({least}–{most})"
 
 
 def _cells(row: Row) -> dict[str, tuple[Summary, str]]:
@@ -203,7 +203,13 @@ def _settings(results: Results) -> list[str]:
 
 
 def _listed(records: list[Record]) -> str:
-    return "; ".join(f"{one['system']} {one['case']}, round {one['round'] + 1}" for one in records)
+    rounds: dict[str, list[str]] = defaultdict(list)
+    for one in records:
+        rounds[f"{one['system']} {one['case']}"].append(str(one["round"] + 1))
+    return "; ".join(
+        f"{trial}, round{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
+        for trial, numbers in sorted(rounds.items())
+    )
 
 
 # --- renderings ---------------------------------------------------------------------------------

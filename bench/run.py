@@ -30,7 +30,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench import campaign, inside, limits, machine, report, results, tools
+from bench import campaign, inside, limits, machine, readme, report, results, tools
 from bench.cases import GROUPS, NAMES, PUBLISHED_SYSTEMS, SYSTEMS
 from bench.coord_servers import CompiledCoord, Coord, serve_compiled
 from bench.plan import KINDS, QUICK, WARMUP_S, Block, Scale, estimate_s, plan, warm_up
@@ -156,12 +156,16 @@ def raise_descriptor_limit() -> None:
 
 
 def publish(found: results.Results) -> None:
-    """Write each measured section with its JSON, so that they describe the same run."""
+    """Write each measured section with its JSON, so that they describe the same run. Then copy
+    the page's headline figures into the README.
+    """
     for name, cases, write in SECTIONS:
         if results.rows(part := results.only(found, cases)):
             results.write(RESULTS / name, part)
             for path in (RESULTS / name, *write(part)):
                 print(f"wrote {path}", file=sys.stderr)
+    readme.write()
+    print(f"wrote {readme.README}", file=sys.stderr)
 
 
 def check(second: results.Results) -> bool:

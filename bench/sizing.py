@@ -52,11 +52,12 @@ def write_cost(servers: Coord, rate: int) -> Figures:
     before = [(pid, cpu_s([pid]), _written_bytes(pid)) for pid in servers.pids]
     pace = ("-c", "12", "-d", "16", "-R", str(rate), "-t", str(SECONDS), "-w", "0")
     done = _load(servers, "-o", "set", "-n", "-k", str(KEYS), "-v", "100", *pace)
+    if done["ops_s"] < 0.95 * rate:
+        raise ServersError(f"reached only {done['ops_s']:,.0f} of {rate:,} sets a second")
     servers.flush()
     used_s = max(cpu_s([pid]) - start_s for pid, start_s, _ in before)
     written = max(_written_bytes(pid) - start for pid, _, start in before)
     return {
-        "Rate reached": done["ops_s"],
         "CPU seconds per second": used_s / done["seconds"],
         "Disk writes, MiB per second": written / MIB / done["seconds"],
     }
@@ -92,11 +93,10 @@ def one_round(port: int) -> Iterator[tuple[str, str, Figures]]:
 
 
 def table(title: str, rows: dict[str, list[Figures]]) -> str:
-    """A Markdown table with the median and range of each row's rounds."""
+    """A Markdown table with the median of each row's rounds, to two significant digits."""
 
     def cell(values: list[float]) -> str:
-        summary = (statistics.median(values), min(values), max(values))
-        return "{} ({}–{})".format(*(report.number(value, "") for value in summary))
+        return f"{float(f'{statistics.median(values):.2g}'):,g}"
 
     columns = list(next(iter(rows.values()))[0])
     body = [

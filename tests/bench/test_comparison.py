@@ -19,7 +19,18 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from bench import calls, campaign, charts, coord_servers, growth, report, results, run, takeover
+from bench import (
+    calls,
+    campaign,
+    charts,
+    coord_servers,
+    growth,
+    readme,
+    report,
+    results,
+    run,
+    takeover,
+)
 from bench.cases import GROUPS, METRICS, NAMES, PUBLISHED_SYSTEMS, Metric
 from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
@@ -71,6 +82,12 @@ def test_the_table_has_the_median_and_range_of_all_trials_and_both_ratios() -> N
         "default ratio": "0.10× (0.02–0.85)",
         "compiled ratio": "2.00× (0.02–3.00)",
     }
+
+
+def test_a_range_is_omitted_if_its_ends_round_to_the_same_figure():
+    _, row, _ = report.table(rounds({"coord": (122.9, 123, 123.2)}))
+
+    assert row[2] == "123"
 
 
 def test_a_second_run_is_checked_cell_by_cell(capsys: pytest.CaptureFixture[str]) -> None:
@@ -152,7 +169,7 @@ def test_a_failed_trial_is_reported_and_not_repeated(monkeypatch: pytest.MonkeyP
     assert [one["figures"].get("ops_s") for one in records] == [5, None, 6, None, 7]
     assert ports == [0, 0, 0, 30, 0]
     failures = report.remarks(outcome(*records))[-1]
-    assert "coord set-64x1, round 2; coord set-64x1, round 3." in failures
+    assert "coord set-64x1, rounds 2, 3." in failures
 
 
 def test_a_light_load_that_fell_behind_is_reported() -> None:
@@ -374,12 +391,45 @@ def test_the_page_keeps_what_is_not_generated(tmp_path: Path) -> None:
     assert "etcd" not in once
 
 
-def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, monkeypatch) -> None:
-    """The cases with a slow leader can be published alone, and survive a run without them."""
+@pytest.fixture
+def page(tmp_path, monkeypatch):
+    """A copy of the performance page. Results are published to it, and to a copy of the README."""
     page = shutil.copy(report.PAGE, tmp_path / "performance.md")
     monkeypatch.setattr(run, "RESULTS", tmp_path)
     sections = [(name, cases, partial(write, page=page)) for name, cases, write in run.SECTIONS]
     monkeypatch.setattr(run, "SECTIONS", sections)
+    monkeypatch.setattr(report, "PAGE", page)
+    monkeypatch.setattr(readme, "README", shutil.copy(readme.README, tmp_path / "README.md"))
+    return page
+
+
+def test_the_readme_has_the_figures_of_the_page():
+    """Every row is there. If this fails, run ``python -m bench.readme``."""
+    table = readme.table(report.PAGE.read_text(encoding="utf-8"))
+
+    assert table in readme.README.read_text(encoding="utf-8")
+    assert all(f"| {label} |" in table for label in readme.ROWS.values())
+
+
+@pytest.mark.usefixtures("page")
+def test_a_published_run_reaches_the_readme():
+    """It shows medians, and does not pass the length of a trial off as a time of recovery."""
+    rates = [record("coord", rate, case="sustained") for rate in (1_000, 2_000, 9_000)]
+    slow = [
+        record(system, 1, case="slow-cpu") | {"figures": {"normal_after_s": seconds}}
+        for system, seconds in (("zookeeper", Scale().slow_seconds), ("coord", 2.5))
+    ]
+
+    run.publish(outcome(*rates, *slow))
+
+    text = readme.README.read_text(encoding="utf-8")
+    assert "from 64 connections | – | 2,000 ops/s | – |\n" in text
+    assert f"short of CPU | over {Scale().slow_seconds:g} s | 2.50 s | – |\n" in text
+    assert "takeover_s" not in text.partition("begin: performance")[2]
+
+
+def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, page) -> None:
+    """The cases with a slow leader can be published alone, and survive a run without them."""
     stuck = {"figures": {"normal_after_s": 30, "is_back": False}}
     slow = outcome(*(record(it, 1, case="slow-cpu") | stuck for it in ("zookeeper", "coord")))
 
@@ -391,7 +441,7 @@ def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, monkeypatch
     assert parts()[0] == comparison
     assert [path.name for path in tmp_path.glob("*.json")] == ["slow-leader.json"]
     assert "| short of CPU: time until normal service | s ↓ | 30.0 | 30.0 |\n" in parts()[1]
-    assert "did not return to normal: zookeeper slow-cpu, round 1; coord" in parts()[1]
+    assert "did not return to normal: coord slow-cpu, round 1; zookeeper" in parts()[1]
     assert run.check(slow)
 
     _, published = parts()
@@ -400,11 +450,7 @@ def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, monkeypatch
     assert parts()[1] == published
 
 
-def test_the_reads_are_published_alone_and_without_ratios(tmp_path, monkeypatch):
-    page = shutil.copy(report.PAGE, tmp_path / "performance.md")
-    monkeypatch.setattr(run, "RESULTS", tmp_path)
-    sections = [(name, cases, partial(write, page=page)) for name, cases, write in run.SECTIONS]
-    monkeypatch.setattr(run, "SECTIONS", sections)
+def test_the_reads_are_published_alone_and_without_ratios(tmp_path, page):
     stale = [
         record(system, 1, case="stale-reads") | {"figures": {"after_one_percent": share}}
         for system, share in (("zookeeper", 0.5), ("coord", 0))
@@ -441,17 +487,12 @@ def test_a_system_can_have_two_clusters_that_fail_separately(monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.integration
-def test_the_calls_of_real_servers_reach_the_table(monkeypatch):
-    """The servers run under the profiler, and only the default build is counted."""
-    monkeypatch.setattr(calls, "SETS", 50)
-    records = []
-    blocks = plan(Scale(probe_rounds=1), PUBLISHED_SYSTEMS, ["calls"])
+def test_the_calls_of_real_servers_are_counted(tmp_path):
+    """The servers run under the profiler."""
+    with calls.ProfiledCoord(tmp_path, free_port((0, 1, 2, 10, 11, 12))) as servers:
+        figures = calls.per_write(calls.profile(servers, 50), 50)
 
-    campaign.run(blocks, free_port((0, 1, 2, 10, 11, 12)), records.append)
-
-    head, row = report.table(outcome(*records))
-    assert (head[2:], row[0]) == (["coord default"], "Python calls per lone write")
-    assert 0 < records[0]["figures"]["by_package"]["coord.raft"] < int(row[2].replace(",", ""))
+    assert 0 < figures["by_package"]["coord.raft"] < figures["python_calls"]
 
 
 @pytest.mark.long

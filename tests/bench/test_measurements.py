@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench import costs, writers
+from bench import costs, sizing, writers
 from bench.servers import ServersError
 
 
@@ -48,3 +48,16 @@ def test_writes_before_a_stall_do_not_count_as_recovery(monkeypatch):
     assert next(lines) == b"9\n"
     with pytest.raises(ServersError, match="did not flow"):
         running.wait_flowing(0.5, 10)
+
+
+def test_sizes_are_medians_with_two_significant_digits():
+    rounds = [{"Heap": heap, "Disk": 6.91, "CPU": 0.143} for heap in (900, 1_234, 5_000)]
+
+    assert sizing.table("Tree", {"small": rounds}).endswith("| small | 1,200 | 6.9 | 0.14 |")
+
+
+def test_sizing_reports_no_cost_for_a_rate_that_was_not_reached(monkeypatch):
+    monkeypatch.setattr(sizing.tools, "load", lambda *_: {"ops_s": 2_000, "seconds": 8})
+
+    with pytest.raises(ServersError, match="only 2,000 of 3,000"):
+        sizing.write_cost(SimpleNamespace(pids=[], hosts=""), 3_000)

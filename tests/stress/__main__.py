@@ -10,6 +10,8 @@ equal. Elections and latencies are meaningful only on an otherwise idle machine.
 
 Three columns only explain a slow write: "commit ms" is the longest write to a log, "pause ms" the
 longest time that an event loop was off the CPU, and "steal %" the CPU time that a hypervisor took.
+Log writes also stall when another process syncs the file system, and while a virtual machine with
+free page reporting returns memory to its host.
 """
 
 # ruff: noqa: T201
