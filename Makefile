@@ -102,11 +102,6 @@ $(MADE):
 	on Debian: apt-get install python3-venv" >&2; exit 1; }
 	@touch $@
 
-$(VENV)/.has-server: $(MADE) pyproject.toml constraints.txt
-	@echo "installing coord into $(VENV)"
-	@$(INSTALL) -e '.[server,cli]'
-	@touch $@
-
 $(VENV)/.has-agent: $(MADE) pyproject.toml constraints.txt
 	@echo "installing coord and its agent into $(VENV)"
 	@$(INSTALL) -e '.[server,agent]'
@@ -130,7 +125,7 @@ $(VENV)/.has-docs: $(MADE) pyproject.toml constraints.txt
 $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
 	@echo "installing coord and its test tools into $(VENV)"
 	@$(INSTALL) --no-compile -e '.[test]'
-	@touch $@ $(VENV)/.has-server $(VENV)/.has-agent $(VENV)/.has-compiler
+	@touch $@ $(VENV)/.has-agent $(VENV)/.has-compiler
 
 # These build from source; without the Kerberos headers, their tests are skipped. kazoo uses the second.
 KERBEROS := $(if $(shell command -v krb5-config),$(VENV)/.has-kerberos)
@@ -145,7 +140,7 @@ $(VENV)/.has-$(NODE_CLIENT): $(MADE)
 
 # --- verbs --------------------------------------------------------------------------------------
 
-run: $(VENV)/.has-server
+run: $(VENV)/.has-agent
 	@exec $(BIN)/coord dev --port $(PORT) --dir $(DIR)
 
 demo: $(VENV)/.has-agent
@@ -327,7 +322,7 @@ compose-test: $(VENV)/.has-test image
 
 bench-deps:
 	apt-get update -qq && apt-get install -qq -y --no-install-recommends gcc libc6-dev python3-dev \
-	  zookeeper default-jre-headless etcd-server golang-go golang-etcd-server-dev
+	  zookeeper default-jre-headless etcd-server golang-go golang-etcd-server-dev iproute2
 
 # Installs only what is missing, so that a machine which has everything needs no network.
 SYSTEM_TOOLS := gcc:gcc strace:strace curl:curl jq:jq java:default-jre-headless javac:default-jdk-headless \
