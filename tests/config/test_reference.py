@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from coord.config import OPTIONS, load
+from tests.snippets import blocks, section, typed
 
 PAGE = Path(__file__).parents[2] / "docs/reference/configuration.md"
 
@@ -49,3 +50,12 @@ def test_example_is_valid(tmp_path):
     file.write_text(re.search(r"(?s)```toml(.*?)```", PAGE.read_text(encoding="utf-8"))[1])
 
     assert load({}, {}, file).sessions.timeout_ms_max == 30_000
+
+
+def test_the_timings_for_distant_voters_are_valid(tmp_path):
+    """The manual once advised raising only some of them, and the server refused to start."""
+    page, file = PAGE.parents[1] / "operations/deploy.md", tmp_path / "coord.toml"
+    timings = typed(section(page, "Slow servers and networks"))
+    file.write_text("\n".join([*blocks(page, "toml"), *timings]))
+
+    assert load({}, {}, file).raft.heartbeat_ms == 200
