@@ -1,9 +1,17 @@
 """kazoo's own tests, unmodified, against three coord processes: a pytest plugin.
 
+    pip install objgraph gevent eventlet pure-sasl
     python -m pytest -c /dev/null -p tests.zookeeper_clients.kazoo_suite --pyargs kazoo.tests
 
 kazoo's harness starts ZooKeeper servers of its own; here it is given ours instead, once for the
-whole run (``COORD_ZK_SERVER=zookeeper``: ZooKeeper's, to compare).
+whole run (``COORD_ZK_SERVER=zookeeper``: ZooKeeper's, to compare). Expect failures in the three
+tests that need ZooKeeper's own TLS and SASL configuration, and in two object-count tests that also
+fail against ZooKeeper.
+
+aiozk's suite needs no plugin, but a server on port 2181:
+
+    export ZK_HOST=127.0.0.1 ZK_PORT=2181
+    python -m pytest -c /dev/null -o asyncio_mode=auto --pyargs aiozk.test
 """
 
 from __future__ import annotations
