@@ -30,7 +30,7 @@ _TRIAL_LENGTH: Final = re.compile(r"The leader stays slow for ([\d.]+) s")
 
 def table(page: str) -> str:
     """The medians of the page's text as a Markdown table. It omits rows that the page lacks."""
-    found = {}
+    found: dict[str, dict[str, str]] = {}
     for text in _TABLE.findall(page):
         head, _, *body = (line[2:-2].split(" | ") for line in text.splitlines())
         found |= {cells[0]: dict(zip(head, cells, strict=True)) for cells in body}
