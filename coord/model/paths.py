@@ -20,6 +20,8 @@ QUOTA: Final = "/zookeeper/quota"
 """The root of the znodes that hold each quota's limits and usage."""
 RESERVED: Final = ("/zookeeper", CONFIG, QUOTA)
 SEQUENCE_WIDTH: Final = 10
+SCRATCH: Final = "coord-revert-counter"
+"""The child that a revert creates and deletes to advance a sequence counter."""
 
 _FORBIDDEN: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]")
 _valid_cache: set[str] = set()

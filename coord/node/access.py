@@ -7,27 +7,22 @@ arranged. Call it on the event loop's thread.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coord.model import requests as rq
-from coord.node.admin.revision_times import history_reach
 from coord.node.admin.search import search_page
 from coord.node.admin.status import NodeStatus, write_refusal
-from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
-from coord.node.admin.usage import usage_page
 from coord.node.core.leaders import REASONS as ELECTION_REASONS
 from coord.raft import Role
 from coord.store.log.log_writer import MeasuredLogWriter
 from coord.store.query.counts import TreeCounts, tree_counts
 from coord.store.tables.sessions import SessionRow
 from coord.store.tables.tree_metadata import FIRST_HISTORY
-from coord.store.tables.znode_record import STAT_AT, STAT_END
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from coord.model.accounts import Accounts
-    from coord.model.acl import Identity
     from coord.model.errors import CoordError
     from coord.model.histogram import Histogram
     from coord.model.lag import Lag
@@ -38,7 +33,6 @@ if TYPE_CHECKING:
     from coord.node.settings import NodeSettings
     from coord.raft.node import ProgressStatistics
     from coord.raft.types import Member, NodeId, SnapshotMeta
-    from coord.store.query.reader import TreeReader
 
 __all__ = [
     "ELECTION_REASONS",
@@ -47,9 +41,8 @@ __all__ = [
     "NodeAccess",
     "NodeStatus",
     "SessionRow",
+    "search_page",
 ]
-
-_WALKED_AT_ONCE: Final = 500
 
 
 class Condition(NamedTuple):
@@ -88,9 +81,9 @@ class NodeAccess:
         self.clock = node.clock
         self.gateway = node.gateway
         self.logins = node.gateway.logins
-        self.reads = node.gateway.reads
         self.registry = node.registry
         self.scheduler = node.scheduler
+        self.views = node.views
 
     @property
     def settings(self) -> NodeSettings:
@@ -152,11 +145,6 @@ class NodeAccess:
     # --- tree and sessions ----------------------------------------------------------------------
 
     @property
-    def reader(self) -> TreeReader:
-        """The applied tree. Do not keep it across an await: installing a snapshot replaces it."""
-        return self._node.reader
-
-    @property
     def history_id(self) -> int:
         """The history id, which a resumed watch must name."""
         return self._node.store.machine.history_id
@@ -176,51 +164,7 @@ class NodeAccess:
 
     def history_reach(self) -> dict[str, int | None] | None:
         """The oldest revision and time that a revert accepts, unless the disk cannot be read."""
-        reader = self.reader
-        return None if self._node.is_stuck else history_reach(reader.journal(), reader.revision)
-
-    def history_start(
-        self, path: str, before: int, who: tuple[Identity, ...]
-    ) -> Generator[None, None, int]:
-        """Search for the start of the page of ``history`` that precedes revision ``before``,
-        yielding to the event loop meanwhile. Passing the result to ``history`` as its ``before``
-        selects the same page without repeating the search."""
-        return self._node.admin.history_start(path, before, who)
-
-    def history(
-        self, path: str, before: int | None, limit: int, who: tuple[Identity, ...]
-    ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-        """Return a page of a znode's newest changes before revision ``before``, and the ``before``
-        of the next page (0 after the last). Only changes that ``who`` may read are included."""
-        return self._node.admin.history(path, before, limit, who)
-
-    def walk(
-        self,
-        path: str,
-        after: str,
-        who: tuple[Identity, ...],
-        visit: Callable[[str, bytes], Generator[None, None, bool]],
-        skip: Callable[[str], bool],
-    ) -> Generator[None, None, str | None]:
-        """Call ``visit(path, packed Stat)`` for each znode of the subtree that comes after the path
-        ``after``, until ``visit`` returns True. Returns the ``after`` with which to continue, or
-        None at the end."""
-        after = cursor_of({"after": after}, path)
-        roots = yield from roots_of(lambda: self.reader, path, who)
-        walk = SubtreeWalk(lambda: self.reader, roots, who, _WALKED_AT_ONCE, skip)
-        return (yield from walk.page(after, lambda at, record: visit(at, record[STAT_AT:STAT_END])))
-
-    def search(
-        self, path: str, arguments: dict[str, Any], who: tuple[Identity, ...]
-    ) -> Generator[None, None, dict[str, Any]]:
-        """Return one page of results for the native protocol's search request."""
-        return search_page(lambda: self.reader, path, arguments, who)
-
-    def usage(
-        self, path: str, arguments: dict[str, Any], who: tuple[Identity, ...]
-    ) -> Generator[None, None, dict[str, Any]]:
-        """Return one page of the sizes of a subtree, for the native protocol's usage request."""
-        return usage_page(lambda: self.reader, path, arguments, who)
+        return None if self._node.is_stuck else self.views.history_reach()
 
     @property
     def accounts(self) -> Accounts:

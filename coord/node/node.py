@@ -40,6 +40,7 @@ from coord.node.peer_router import PeerRouter
 from coord.node.periodic import UPKEEP_MS, PeriodicTasks
 from coord.node.scheduler import Scheduler
 from coord.node.ticker import Ticker
+from coord.node.view.views import Views
 from coord.raft import NO_NODE, Index, MemberRole, RaftNode
 from coord.session.expiry import CHECK_INTERVAL_MS
 from coord.session.heartbeats import BATCH_INTERVAL_MS
@@ -115,9 +116,9 @@ class Node:
         self.leaders = LeaderHistory(self.id, clock, self.is_linked, host.on_new_leader)
         self.forwarder = Forwarder(driver, loop, self._unapplied, lambda: self.liveness.last_batch)
         self.spaces = SpaceTracker(self.id, raft, store, self.is_linked)
-        self.membership_manager = manager = MembershipManager(driver, self.id)
+        self.membership_manager = MembershipManager(driver, self.id)
         level, on_level = settings.feature_level, transport.set_feature_level
-        self.features = features = FeatureLevels(
+        self.features = FeatureLevels(
             driver, store, self.id, level, self.is_linked, on_level, holds=settings.hold
         )
         self.housekeeping = Housekeeping(driver, store, log_writer)
@@ -125,22 +126,22 @@ class Node:
             settings, driver, transport, self.housekeeping, self.spaces, clock, loop, self.is_linked
         )
         self.speed_guard = SpeedGuard(settings, driver, speeds, self.spaces, clock, self.is_linked)
-        self.history = history = HistoryDropper(store, self.forwarder, self.spaces, clock)
+        self.history = HistoryDropper(store, self.forwarder, self.spaces, clock)
         context = Context(settings, driver, self.forwarder, clock, loop, scheduler, self)
         self.registry = context.registry
         self.rounds = context.rounds
         self._tree = context.tree
         self._event_queues = context.queues
         self.calls = calls = PeerCalls(driver)
-        status = self._status_dict
-        self.inspector = Inspector(context, calls, log_writer, status, self.is_linked, jitter, host)
-        hashing = HashQueue(offload or _inline(loop))
-        self.account_admin = accounts = AccountAdmin(context, hashing, random_bytes)
-        maintenance = Maintenance(manager, self.housekeeping, history, features, self.speed_guard)
-        self.admin = admin = Admin(context, maintenance, status, accounts, self.inspector, calls)
-        self.gateway = Gateway(
-            context, self.spaces, hashing, admin, Reconfigurer(context, admin), random_bytes, audit
+        self.views = views = Views(context.tree, settings.operators)
+        self.inspector = Inspector(
+            context, views, calls, log_writer, self._status_dict, self.is_linked, jitter, host
         )
+        hashing = HashQueue(offload or _inline(loop))
+        self.account_admin = AccountAdmin(context, hashing, random_bytes)
+        self.admin = admin = self._admin(context)
+        reconfig = Reconfigurer(context, views, admin)
+        self.gateway = Gateway(context, self.spaces, hashing, admin, reconfig, random_bytes, audit)
         self.liveness = self.gateway.liveness
         self.ticker = Ticker(
             clock, loop, self._on_ticks, self._on_timer, self.woke_after_stall, settings.stall_ms
@@ -151,6 +152,17 @@ class Node:
         self.disk_guard = DiskGuard(driver, self.spaces, self.gateway)
         self.peers = self._router()
         self._periodic = PeriodicTasks(self._upkeep_table())
+
+    def _admin(self, context: Context) -> Admin:
+        maintenance = Maintenance(
+            self.membership_manager,
+            self.housekeeping,
+            self.history,
+            self.features,
+            self.speed_guard,
+        )
+        status, accounts = self._status_dict, self.account_admin
+        return Admin(context, self.views, maintenance, status, accounts, self.inspector, self.calls)
 
     def _router(self) -> PeerRouter:
         return PeerRouter(

@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
 
 from coord.model.paths import ROOT, SEQUENCE_WIDTH, is_inside, parent_of
-
-SCRATCH: Final = "coord-revert-counter"
-"""The child that is created and deleted to advance a sequence counter."""
 
 
 def is_system(path: str) -> bool:

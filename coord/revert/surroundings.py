@@ -10,12 +10,12 @@ from typing import Any, Final, TypeVar
 from coord.model import requests as rq
 from coord.model.acl import ALL, PERSONAL, Acl
 from coord.model.errors import CompactedError, NoAuthError, NoNodeError
-from coord.model.paths import ROOT, is_inside, name_of, parent_of
+from coord.model.paths import ROOT, SCRATCH, is_inside, name_of, parent_of
 from coord.model.steps import Steps, to_end
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.revert.moment import Moment
-from coord.revert.names import SCRATCH, ancestors_of
+from coord.revert.names import ancestors_of
 from coord.revert.past import EMPTY, Changed, Past, State, history_pages, read_past
 
 T = TypeVar("T")

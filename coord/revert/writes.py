@@ -11,12 +11,11 @@ from coord.model import requests as rq
 from coord.model.acl import ADMIN, CREATE, OPEN, Acl
 from coord.model.error_text import describe
 from coord.model.limits import TXN_BYTES_MAX, TXN_OPERATIONS_MAX
-from coord.model.paths import join, parent_of
+from coord.model.paths import SCRATCH, join, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import CreateMode
 from coord.protocol.native.requests import operation_bytes
 from coord.revert.acls import can_send
-from coord.revert.names import SCRATCH
 from coord.revert.order import AclChange
 from coord.revert.past import value_changed
 from coord.revert.plan import Item, Plan

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from coord.model import requests as rq
 from coord.model.acl import Acl
 from coord.protocol.native.client import StreamPush
@@ -34,6 +36,12 @@ def growth(single, measure):
         steps.append(measure() - before)
         before += steps[-1]
     return steps
+
+
+def work_per_step(view, steps):
+    """Take all steps of a query, and return the work that the view has counted in each."""
+    totals = [view.work, *(view.work for _ in steps), view.work]
+    return [after - before for before, after in pairwise(totals)]
 
 
 def write(peer, *operations):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
 from coord.model import commands
@@ -13,12 +11,13 @@ from coord.model.errors import CompactedError
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin import requests as admin
-from coord.node.admin import subtree_history
 from coord.node.core.lock_paths import CONTENDER, keep_lock_path
 from coord.node.gateway.watches import history_cache
-from coord.server.http.backend import as_of
-from coord.server.http.backend.read_checks import ReadChecks
-from coord.server.http.ui import feed
+from coord.node.view import past as as_of
+from coord.node.view import subtree_history
+from coord.node.view.changes import gather
+from coord.node.view.checks import Checks
+from coord.node.view.views import View
 from coord.store.query import history, last_acls
 from coord.store.query.reader import TreeReader
 from tests.node.single import Single, create, put
@@ -35,7 +34,6 @@ from tests.store.query.large_deletes import (
 pytestmark = pytest.mark.uncompiled
 log = large_deletes.log
 SEARCHED_BYTES, DECODED_BYTES = history.SEARCHED_BYTES, history.DECODED_BYTES
-ANYONE = SimpleNamespace(identities_here=())
 
 
 @pytest.fixture
@@ -53,20 +51,20 @@ def reads(monkeypatch):
 
 
 @pytest.fixture
-def node(log, reads, monkeypatch):
-    """A server for ``as_of``. ``steps`` has the number of ``reads`` before each pause."""
-    made = SimpleNamespace(reader=log.reader, scheduler=None, steps=[])
-    made.on_pause = lambda: None
-
-    async def pause(*_arguments):
-        made.steps.append(len(reads))
-        reads.clear()
-        made.on_pause()
-
-    monkeypatch.setattr("coord.server.http.common.waiting.take_turn", pause)
-    monkeypatch.setattr(as_of, "take_turn", pause)
+def view(log, monkeypatch):
+    """An anonymous client's view, which scans one journal record per step."""
     monkeypatch.setattr(as_of, "SCANNED_WORK", 1)
-    return made
+    return View(log, ())
+
+
+def run(steps, on_pause):
+    """The result of the steps."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+        on_pause()
 
 
 def delete_alternately(log, rows):
@@ -146,15 +144,15 @@ def test_a_prepared_check_of_a_deleted_znode_reads_nothing(log, reads, monkeypat
     """The decision lasts until the znode is created again."""
     monkeypatch.setattr(last_acls, "KEPT_ROWS_MAX", 1)
     delete_alternately(log, 2)
-    checks = ReadChecks(log)
+    checks = Checks(log, ())
     for path in PATHS[:5]:
-        to_end(checks.prepare(path, ()))
+        to_end(checks.decide(path))
     reads.clear()
 
-    assert all(checks.may_read(it, ()) for it in PATHS[:5])
+    assert all(checks.may_read(it) for it in PATHS[:5])
     assert not reads
     log.create("/d/0", acl=(Acl(ALL, "digest", "ann:hash"),))
-    assert not checks.may_read("/d/0", ())
+    assert not checks.may_read("/d/0")
 
 
 def test_a_quick_lookup_gives_up_on_a_long_search(log, reads):
@@ -255,11 +253,11 @@ def test_the_web_ui_does_not_read_a_long_history_in_one_step(log, reads, rows, m
     """Pages reload instead."""
     seen = log.reader.revision
     delete_alternately(log, rows)
-    assert len(feed.gather(log.reader, seen)["/d"]) == len(PATHS) - 1
+    assert len(gather(log.reader, seen)["/d"]) == len(PATHS) - 1
     monkeypatch.setattr(history, "SUMMARY_WORK_MAX", 40_000)
     reads.clear()
 
-    assert feed.gather(log.reader, seen) is None
+    assert gather(log.reader, seen) is None
     assert sum(map(len, reads)) <= 50_000
 
 
@@ -272,44 +270,46 @@ def test_a_contender_does_not_search_a_large_delete_for_its_lock_path(log, reads
     assert (keep_lock_path(log.reader, contender, ()), len(reads)) == ([], 1)
 
 
-async def test_a_past_revision_is_read_one_record_per_step(log, node, reads):
+def test_a_past_revision_is_read_one_record_per_step(log, view, reads):
     """A step may also read the block that has the row."""
-    past = as_of.Past(node, log.set("/d", b"old").index)
+    past, counts = as_of.Past(log, log.set("/d", b"old").index), []
     delete_all(log)
     reads.clear()
-    await past.caught_up()
 
-    assert (await past.read("/d", ANYONE))[0] == b"old"
-    assert max(*node.steps, len(reads)) <= 2
+    found = run(view.get_then(past, "/d"), lambda: (counts.append(len(reads)), reads.clear()))
+
+    assert found[0] == b"old"
+    assert max(*counts, len(reads)) <= 2
 
 
 @pytest.mark.parametrize("is_scanned", [False, True])
-async def test_a_past_revision_that_is_trimmed_meanwhile_stays_unreadable(log, node, is_scanned):
+def test_a_past_revision_that_is_trimmed_meanwhile_stays_unreadable(log, view, is_scanned):
     """A second request must not see a partly scanned row as complete."""
     revision = delete_all(log).revision
-    past = as_of.Past(node, revision - 1)
+    past = as_of.Past(log, revision - 1)
     if is_scanned:
-        await past.caught_up()
-    node.on_pause = lambda: setattr(log.reader, "floor", revision)
+        to_end(past.catch_up())
 
     for _ in range(2):
+        steps = view.get_then(past, "/d") if is_scanned else past.catch_up()
         with pytest.raises(CompactedError):
-            await (past.read("/d", ANYONE) if is_scanned else past.caught_up())
+            run(steps, lambda: setattr(log.reader, "floor", revision))
 
 
-async def test_deleted_names_are_sorted_in_steps(log, node, monkeypatch):
+def test_deleted_names_are_sorted_in_steps(log, view, monkeypatch):
     """Creating one of them again meanwhile does not change the page."""
     monkeypatch.setattr(as_of, "SORTED_AT_ONCE", 50)
-    past = as_of.Past(node, log.reader.revision)
+    past, pauses = as_of.Past(log, log.reader.revision), []
     delete_alternately(log, 1)
-    await past.caught_up()
-    node.steps.clear()
-    node.on_pause = lambda: log.reader.stat("/d/30") or log.create("/d/30")
+    to_end(past.catch_up())
 
-    page = await past.children("/d", "3", 3)
+    def on_pause():
+        pauses.append(log.reader.stat("/d/30") or log.create("/d/30"))
 
-    assert page == (["30", "300", "301"], True)
-    assert len(node.steps) >= len(PATHS) // 50 - 1
+    names, _, more = run(view.children_then(past, "/d", "3", 3), on_pause)
+
+    assert (names, more) == (["30", "300", "301"], True)
+    assert len(pauses) >= len(PATHS) // 50 - 1
 
 
 def test_a_page_of_the_log_has_a_limited_number_of_entries(monkeypatch):

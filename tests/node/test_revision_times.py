@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model.errors import BadArgumentsError, CompactedError
-from coord.node.admin.revision_times import history_reach, revision_at
+from coord.node.view.revision_times import history_reach, revision_at
 
 START, MINUTE, DAY = 1_700_000_000_000, 60_000, 86_400_000
 

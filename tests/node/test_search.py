@@ -16,9 +16,10 @@ from coord.model.steps import to_end
 from coord.model.unpacking import Unpacking
 from coord.node.admin import search
 from coord.node.gateway.auth.identity import digest_of
+from coord.node.view import walk
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put
-from tests.node.stepping import MEGABYTE, ONE_STEP, fill, growth, write
+from tests.node.stepping import MEGABYTE, fill, work_per_step, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 
@@ -82,12 +83,12 @@ def test_a_match_can_span_two_steps(monkeypatch):
         assert matches(peer, "日本語", "/v") == [("/v", excerpt)]
 
 
-@pytest.mark.parametrize("limit", ["PAGE_WORK", "PAGE_BYTES", "STEP_ZNODES"])
+@pytest.mark.parametrize("limit", ["PAGE_WORK", "PAGE_BYTES", "STEP_WORK"])
 def test_small_pages_give_the_same_matches(monkeypatch, limit):
     """No znode is lost or listed twice, and no empty page follows the last znode."""
     peer = Single().client()
     names = fill(peer, 9, b"value")
-    monkeypatch.setattr(search, limit, 1)
+    monkeypatch.setattr(walk if limit == "STEP_WORK" else search, limit, 1)
     assert [path for path, _ in matches(peer, "val", "/d")] == [f"/d/{it}" for it in names]
     assert pages(peer, "val", "/d")[-1]["found"]
 
@@ -114,9 +115,21 @@ def test_a_znode_that_is_protected_during_a_pause_stays_secret():
     single = Single()
     ann = logged_in(single, b"ann:pw")
     write(ann, create("/d"), create("/d/a", MEGABYTE), create("/d/b"))
-    steps = search.search_page(lambda: single.node.reader, "/d", {"text": "secret"}, ())
+    steps = search.search_page(single.node.views.of(()), "/d", {"text": "secret"})
     next(steps)
     write(ann, rq.SetAcl("/d/b", PRIVATE, -1), put("/d/b", b"secret"))
+    page = to_end(steps)
+    assert (page["found"], page["is_partial"]) == ([], True)
+
+
+def test_a_znode_that_is_protected_while_its_path_is_decoded_stays_secret():
+    """It was open when the walk listed it, so its new value was read without a check."""
+    single = Single()
+    ann, paths = logged_in(single, b"ann:pw"), [f"/d/%41{n:02}" for n in range(40)]
+    write(ann, create("/d"), *map(create, paths))
+    steps = search.search_page(single.node.views.of(()), "/d", {"text": "secret"})
+    next(steps)
+    write(ann, *(rq.SetAcl(it, PRIVATE, -1) for it in paths), *(put(it, b"secret") for it in paths))
     page = to_end(steps)
     assert (page["found"], page["is_partial"]) == ([], True)
 
@@ -126,7 +139,7 @@ def test_a_znode_that_is_deleted_during_a_pause_is_not_found():
     single = Single()
     peer = single.client()
     write(peer, create("/d"), create("/d/a", MEGABYTE), create("/d/gone"))
-    steps = search.search_page(lambda: single.node.reader, "/d", {"text": "gone"}, ())
+    steps = search.search_page(single.node.views.of(()), "/d", {"text": "gone"})
     next(steps)
     write(peer, rq.Delete("/d/gone", -1))
     assert to_end(steps)["found"] == []
@@ -152,23 +165,15 @@ def test_a_user_searches_its_grants_from_above():
     assert bob.call(request("value", "/t/a/nothing")).code == NoNodeError.code
 
 
-def test_a_large_value_is_searched_in_short_steps(monkeypatch):
+def test_a_large_value_is_searched_in_short_steps():
     """Other clients are served in between."""
     single = Single()
-    peer, sizes = single.client(), []
-    write(peer, create("/big", MEGABYTE))
+    write(single.client(), create("/big", MEGABYTE))
+    view = single.node.views.of(())
 
-    class Counting(search._Decoder):
-        def decode(self, data, final=False):
-            sizes.append(len(data))
-            return super().decode(data, final)
+    steps = work_per_step(view, search.search_page(view, "/big", {"text": "x"}))
 
-    monkeypatch.setattr(search, "_Decoder", Counting)
-    single.hands.step_ms = ONE_STEP
-    peer.send(request("x", "/big"))
-    steps = growth(single, lambda: sum(sizes))
-    assert sum(steps) == len(MEGABYTE)
-    assert max(steps) < len(MEGABYTE) / 10
+    assert max(steps) < sum(steps) / 10
 
 
 @pytest.mark.parametrize(
@@ -212,5 +217,5 @@ def test_gzip_values_are_searched_unpacked_and_in_steps():
     write(peer, create("/whole", packed), create("/torn", packed[:40]), create("/huge", huge))
     assert matches(peer, "DB7") == [("/whole", ("…" + "." * 25 + "host=", "db7", ""))]
     assert sum(page["cut_short"] for page in pages(peer, "db7")) == 2
-    steps = search.search_page(lambda: single.node.reader, "/huge", {"text": "db7"}, ())
+    steps = search.search_page(single.node.views.of(()), "/huge", {"text": "db7"})
     assert len(list(steps)) > 100

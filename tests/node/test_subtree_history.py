@@ -12,8 +12,8 @@ from coord.model.errors import NoAuthError
 from coord.model.requests import HISTORY, Admin, Create, Delete, SetAcl
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_history
-from coord.node.admin.subtree_history import changed_since, changed_since_in_steps
+from coord.node.view import subtree_history
+from coord.node.view.subtree_history import changed_since
 from coord.store.query import history
 from tests.node.single import Single, create
 from tests.node.stepping import ONE_STEP, count_entries, growth
@@ -116,7 +116,7 @@ def test_an_ancestor_that_is_protected_during_its_load_is_not_listed(monkeypatch
     """Nor are those above it."""
     peer, since = below_containers(3_000)
     loaded = count_entries(monkeypatch, acls, "_add_to_index")
-    steps = changed_since_in_steps(lambda: peer.single.node.reader, NEW, {"since": since}, ())
+    steps = peer.single.node.views.of(()).changed_since(NEW, {"since": since})
     while loaded() < 4_000:
         next(steps)
     peer.call(SetAcl(CONTAINERS[1], (Acl(ALL & ~READ, "world", "anyone"),), -1))

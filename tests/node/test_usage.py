@@ -8,13 +8,12 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoSpaceError
 from coord.model.steps import to_end
-from coord.node.admin import usage
 from coord.node.gateway.auth.identity import digest_of
+from coord.node.view import usage, walk
 from coord.protocol.native.usage import Size, read_usage
-from coord.store.tables.znode_record import packed_acl_of
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put
-from tests.node.stepping import ONE_STEP, fill, growth, write
+from tests.node.stepping import fill, work_per_step, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 LARGE = 100_000
@@ -60,7 +59,7 @@ async def test_small_pages_and_depths_give_the_same_figures(monkeypatch, limit):
     whole = await measure(peer)
     assert whole.subtrees["/d"].znodes == 21
 
-    monkeypatch.setattr(usage, limit, 1)
+    monkeypatch.setattr(walk if limit == "STEP_WORK" else usage, limit, 1)
     assert (await measure(peer)).subtrees == whole.subtrees
     for depth, listed in enumerate([set(), {"/d", "/d-2", "/zookeeper"}]):
         found = await measure(peer, depth=depth)
@@ -146,19 +145,16 @@ async def test_it_works_while_writes_are_refused(monkeypatch):
 
 
 @pytest.mark.parametrize("cursor", [{}, {"since": 0, "until": 99}])
-def test_a_page_is_read_in_short_steps(monkeypatch, cursor):
+def test_a_page_is_read_in_short_steps(cursor):
     """Other clients are served in between, also within one large transaction."""
-    monkeypatch.setattr(usage, "STEP_WORK", 20)
     single = Single()
-    peer = single.client()
-    fill(peer, 400)
-    seen = []
-    monkeypatch.setattr(usage, "packed_acl_of", lambda it: seen.append(it) or packed_acl_of(it))
-    single.hands.step_ms = ONE_STEP
-    peer.send(rq.Admin(rq.USAGE, {"path": "/d", **cursor}))
-    steps = growth(single, lambda: len(seen))
-    assert sum(steps) == 401
-    assert max(steps) <= 40
+    fill(single.client(), 1_000)
+    view = single.node.views.of(())
+
+    steps = work_per_step(view, view.usage("/d", cursor))
+
+    assert sum(steps) > 1_000
+    assert max(steps) < 500
 
 
 @pytest.mark.parametrize(
@@ -172,11 +168,11 @@ def test_bad_arguments(arguments):
 
 def test_a_page_leaves_out_changes_that_are_newer_than_its_permission_checks(monkeypatch):
     """A client can send any ``until``. The page must not show what is written meanwhile."""
-    monkeypatch.setattr(usage, "STEP_WORK", 1)
+    monkeypatch.setattr("coord.node.view.checks.STEP_WORK", 1)
     single = Single()
     peer = single.client()
     write(peer, create("/a"), create("/a/old"))
-    page = usage.usage_page(lambda: single.node.reader, "/a", {"since": 0, "until": 2**40}, ())
+    page = single.node.views.of(()).usage("/a", {"since": 0, "until": 2**40})
     next(page)
     next(page)
     write(peer, create("/a/new"))

@@ -7,11 +7,10 @@ from hypothesis import strategies as st
 
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ_ONLY
-from coord.model.paths import parent_of
+from coord.model.paths import SCRATCH, parent_of
 from coord.model.recipes import MARKS
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode, cversion_of
-from coord.revert.names import SCRATCH
 from coord.revert.past import EMPTY
 from coord.revert.plan import plan_revert
 from coord.revert.revisions import format_spans, parse_spans, spans_of

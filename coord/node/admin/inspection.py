@@ -11,13 +11,12 @@ from collections import Counter, deque
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.errors import ConnectionLostError, CoordError, LimitError
 from coord.model.histogram import Histogram
 from coord.model.steps import advance
-from coord.node.admin.arguments import integer_in
 from coord.node.admin.peer_calls import CALLS_MAX, Done, PeerCalls
+from coord.node.arguments import integer_in
 from coord.node.gateway.base.connection import Phase
 from coord.node.gateway.base.sampler import READS, WRITES, Sampler
 from coord.node.gateway.base.traffic import LATENCY_BOUNDS_MS
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
     from coord.node.ports import Host
+    from coord.node.view.views import ReportView, Views
     from coord.store.log.log_writer import LogWriter
 
 BASELINE_MS: Final = 5 * 60_000
@@ -59,6 +59,7 @@ class Inspector:
     def __init__(
         self,
         context: Context,
+        views: Views,
         calls: PeerCalls,
         log_writer: LogWriter,
         status: Callable[[], dict[str, Any]],
@@ -69,6 +70,7 @@ class Inspector:
         self.sampler = Sampler(context.traffic, context.clock, jitter)
         self._host = host
         self._context = context
+        self._views = views
         self._calls = calls
         self._status = status
         self._is_linked = is_linked
@@ -124,28 +126,24 @@ class Inspector:
         self._paused -= 1
 
     def _send(self, conn: Connection, report: dict[str, Any], done: Done) -> Iterator[None]:
-        operators = self._context.settings.operators
-        visible = yield from authorization.with_current_grants(
-            lambda: operators.session_viewer(conn.identities_here, conn.address),
-            partial(self._visible, report),
+        visible = yield from self._views.report(
+            lambda: conn.identities_here, conn.address, partial(self._visible, report)
         )
         # The address lets `coord doctor` find out whether a proxy has forwarded its connection.
         done([{**visible, "asked_from": conn.address}])
 
     def _visible(
-        self, report: dict[str, Any], who: authorization.Who
+        self, report: dict[str, Any], view: ReportView
     ) -> Generator[None, None, dict[str, Any]]:
         if "paths" not in report:
-            return report if authorization.is_superuser(who) else {**report, "security": None}
+            return report if view.is_operator else {**report, "security": None}
         paths = [row[0] for row in report["paths"]]
-        visible = yield from authorization.visible_requested_paths(
-            self._context.tree.get, paths, who
-        )
+        visible = yield from view.readable(paths)
         return {
             **report,
             "paths": [row for row in report["paths"] if row[0] in visible],
-            "clients": report["clients"] if authorization.may_see_clients(who) else None,
-            "is_filtered": not authorization.is_superuser(who),
+            "clients": report["clients"] if view.may_see_clients else None,
+            "is_filtered": not view.is_operator,
         }
 
     # --- coord doctor ---------------------------------------------------------------------------

@@ -10,9 +10,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import WRITE
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
@@ -21,7 +19,6 @@ from coord.model.errors import (
     ReconfigDisabledError,
 )
 from coord.model.networks import is_everywhere
-from coord.model.paths import CONFIG
 from coord.node.admin.requests import RECONFIGURE
 from coord.node.core.replacement import AWAITED
 from coord.node.gateway.base.connection import Pause, Phase
@@ -31,6 +28,7 @@ if TYPE_CHECKING:
     from coord.node.admin.requests import Admin
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
+    from coord.node.view.views import Views
 
 PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
@@ -57,7 +55,8 @@ class Reconfigurer:
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Reconfig,)
 
-    def __init__(self, context: Context, admin: Admin) -> None:
+    def __init__(self, context: Context, views: Views, admin: Admin) -> None:
+        self._views = views
         self._admin = admin
         self._replies = context.replies
         self._raft = context.driver.raft
@@ -79,16 +78,12 @@ class Reconfigurer:
         ZooKeeper's order: the version, the arguments, and then the client's permission."""
         if not self._is_allowed:
             raise ReconfigDisabledError("reconfig is disabled on this server")
-        reader = self._admin.reader
-        acl, data = reader.acl(CONFIG), reader.get(CONFIG)
-        assert acl is not None, "reserved nodes exist"
-        assert data is not None, "the same"
-        found = _VERSION.search(data[0])
+        found = _VERSION.search(self._views.config()[0])
         current = int(found[1], 16) if found else 0
         if request.version not in (-1, current):
             raise BadVersionError(f"the configuration has version {current}")
         arguments = wanted(request)
-        authorization.require(CONFIG, acl[0], WRITE, conn.identities_here)
+        self._views.require_config_write(conn.identities_here)
         return arguments
 
     def _decided(
@@ -119,10 +114,8 @@ class Reconfigurer:
         packed = self._store.machine.membership
         applied = Membership.decode(packed) if packed else self._raft.membership
         if is_in_force(applied, votes, needs_promotion=waited_ms < _PROMOTION_MS_MAX):
-            reader = self._admin.reader
-            body = reader.get(CONFIG)
-            assert body is not None, "reserved nodes exist"
-            self._replies.send(conn, conn.codec.reply(xid, reader.revision, body))
+            reply = conn.codec.reply(xid, self._views.revision, self._views.config())
+            self._replies.send(conn, reply)
         elif waited_ms >= _IN_FORCE_MS_MAX:
             late = ConnectionLostError(
                 "timed out waiting for the reconfig; it may still take effect"

@@ -17,15 +17,9 @@ from coord.model import authorization, commands, operations
 from coord.model import requests as rq
 from coord.model.accounts import value_of
 from coord.model.acl import (
-    ADMIN,
     LOADED_AT_ONCE,
-    READ,
-    UNPACED_BYTES_MAX,
     USER,
     X509,
-    Acl,
-    Identity,
-    unpack,
 )
 from coord.model.errors import (
     OK,
@@ -44,31 +38,22 @@ from coord.model.errors import (
 from coord.model.limits import (
     EPHEMERALS_LISTED_MAX,
     FRAME_BYTES_MAX,
-    KIB,
     REVISION_MAX,
     SESSION_ID_MAX,
 )
 from coord.model.operations import AdminDeclaration, Caller
 from coord.model.paths import REMEMBERED_MAX, check_path
 from coord.model.steps import Steps, to_end
-from coord.node.admin.arguments import integer_in
 from coord.node.admin.inspection import REPORTS, Inspector
 from coord.node.admin.peer_calls import Done, PeerCalls
-from coord.node.admin.revision_times import history_reach
 from coord.node.admin.search import search_page
-from coord.node.admin.subtree_history import changed_since_in_steps
-from coord.node.admin.subtree_states import current_states
-from coord.node.admin.usage import usage_page
+from coord.node.arguments import integer_in
 from coord.node.core.replacement import Addresses, tolerance
-from coord.node.gateway.auth.identity import user_names
 from coord.node.gateway.dispatch import SHOW_THE_TREE
-from coord.node.gateway.writes.repeats import visible_result
 from coord.node.peers.messages import AdminAnswer, AdminCall
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.raft import RaftRefusal
 from coord.raft.types import NO_NODE, Index, Membership, NodeId
-from coord.store.query.ephemerals import owned_in_steps
-from coord.store.query.history import JournalReader, history_of, page_start
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -81,8 +66,8 @@ if TYPE_CHECKING:
     from coord.node.core.speed_guard import SpeedGuard
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
+    from coord.node.view.views import ReportView, View, Views
     from coord.store.apply.applied import Applied
-    from coord.store.query.reader import TreeReader
 
 LOG_TAIL_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
 LOG_TAIL_ENTRIES_MAX: Final = 2_000
@@ -92,19 +77,6 @@ BACKUP_READ_BYTES: Final = 512 * 1_024
 SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
-HISTORY_ROWS_AT_ONCE: Final = 500
-"""How many rows of a znode's history are processed before yielding to the event loop. A page can
-have far more rows than HISTORY_LISTED_MAX, because a transaction is never split across pages."""
-HISTORY_READ_BYTES_MAX: Final = 2_048 * KIB
-"""A page of history ends once this many bytes of large transactions have been read in search of the
-znode's changes."""
-HISTORY_BYTES_MAX: Final = 512 * KIB
-"""The size limit for a page of history, counting values and identities. The revision that exceeds
-the limit is the last one on the page."""
-HISTORY_ACL_BYTES_MAX: Final = 8 * HISTORY_BYTES_MAX
-"""A page of history also ends once its encoded ACLs exceed this size. This separate limit is needed
-because ``_page`` does not decode ACLs longer than UNPACED_BYTES_MAX, and so cannot count their
-identities towards HISTORY_BYTES_MAX."""
 RECONFIGURE: Final = "reconfigure"
 """The MEMBER_CHANGE action that adds and removes several servers at once.
 
@@ -133,6 +105,7 @@ class Admin:
     def __init__(
         self,
         context: Context,
+        views: Views,
         maintenance: Maintenance,
         status: Callable[[], dict[str, Any]],
         accounts: AccountAdmin,
@@ -141,6 +114,7 @@ class Admin:
     ) -> None:
         self.accounts = accounts
         self._context = context
+        self._views = views
         self._driver = context.driver
         self._store = context.store
         self._replies = context.replies
@@ -170,11 +144,6 @@ class Admin:
             rq.USAGE: self._do_usage,
             rq.SEARCH: self._do_search,
         }
-
-    @property
-    def reader(self) -> TreeReader:
-        """The applied tree."""
-        return self._context.tree.reader
 
     # --- from a client --------------------------------------------------------------------------
 
@@ -222,7 +191,7 @@ class Admin:
             arguments = request.arguments
             try:
                 path, before = _path(arguments), _integer(arguments, "before")
-                before = yield from self.history_start(path, before, conn.identities_here)
+                before = yield from self._view(conn).history_start(path, before)
             except CoordError as error:
                 self._fail(conn, xid, error)
                 return
@@ -373,9 +342,18 @@ class Admin:
         self._replies.reply(conn, xid, tuple(body))
 
     def _fail(self, conn: Connection, xid: int, error: CoordError) -> None:
-        self._replies.send(conn, conn.codec.error(xid, self.reader.revision, error))
+        self._replies.send(conn, conn.codec.error(xid, self._views.revision, error))
 
     # --- operations -----------------------------------------------------------------------------
+
+    def _view(self, conn: Connection | None) -> View:
+        """A request that another server has forwarded has no identities."""
+        return self._views.of(() if conn is None else conn.identities_here)
+
+    def _report_view(self, conn: Connection | None) -> ReportView:
+        if conn is None:
+            return self._views.for_report((), "")
+        return self._views.for_report(conn.identities_here, conn.address)
 
     def _do_status(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
         status = self._status()
@@ -386,13 +364,13 @@ class Admin:
             refusal = self._login_refusal(conn)
             if subject := value_of(X509, conn.identities or ()):
                 probe["certificate"] = subject
-            if not self.reader.revision:
+            if not self._views.revision:
                 probe["is_empty"] = True
             return [{**probe, "members": [], "login_required": True, "refusal": refusal}]
         # Only on request, because clients ask for the status whenever they connect. The history
         # reads the disk, and the subjects can be long.
         if arguments.get("history") and not status["is_stuck"]:
-            status["history"] = history_reach(self.reader.journal(), self.reader.revision)
+            status["history"] = self._views.history_reach()
         if status.get("tls") and not arguments.get("subjects"):
             status["tls"] = {**status["tls"], "subjects_by_ca": {}}
         settings = self._context.settings
@@ -506,114 +484,33 @@ class Admin:
         path = _path(arguments)
         before = _integer(arguments, "before", 0) or None
         limit = min(_integer(arguments, "limit", 0) or 100, HISTORY_LISTED_MAX)
-        who = conn.identities_here if conn is not None else ()
+        view = self._view(conn)
         if arguments.get("current"):
             after, recursive = _text(arguments, "after"), bool(arguments.get("recursive"))
             check_path(after or path)
-            page = yield from current_states(lambda: self.reader, path, after, recursive, who)
+            page = yield from view.states(path, after, recursive=recursive)
             return [(yield from _encodable(page, list(page["states"].values())))]
         if arguments.get("since") is not None:
-            page = yield from changed_since_in_steps(lambda: self.reader, path, arguments, who)
+            page = yield from view.changed_since(path, arguments)
             states = [it[when] for it in page.get("znodes", ()) for when in ("then", "now")]
             return [(yield from _encodable(page, [*states, *page.get("parents", {}).values()]))]
-        rows, following = yield from self.history(path, before, limit, who, with_acls=True)
-        work = 0
-        for at, row in enumerate(rows):
-            if work >= HISTORY_ROWS_AT_ONCE:
-                work = 0
-                yield
-            rows[at] = _shown(row)
-            work += 1 + len(row["who"] or ()) // 8
-        return [(yield from _encodable(rows, rows)), self.reader.floor, following]
-
-    def history_start(
-        self, path: str, before: int, who: tuple[Identity, ...]
-    ) -> Generator[None, None, int]:
-        """Return the oldest revision at or after ``before`` that changed the znode.
-
-        Given the result as its ``before``, ``history`` returns the same page, but does not have to
-        search for the page's start. ``before`` is returned unchanged if no such revision is found
-        or the client may not read the znode. Raises BadArgumentsError, NoAuthError.
-        """
-        authorization.require_role(path, READ, who)
-        yield from self.reader.load_last_acl(path)
-        if not authorization.HistoryAccess(self.reader).may_read(path, who):
-            return before
-        head = self.reader.last_revision(path)
-        return (yield from page_start(self._journal, path, head, before))
-
-    def _journal(self) -> JournalReader:
-        """Return the current journal. Installing a snapshot can replace it between two steps."""
-        return self.reader.journal()
-
-    def history(
-        self,
-        path: str,
-        before: int | None,
-        limit: int,
-        who: tuple[Identity, ...],
-        *,
-        with_acls: bool = False,
-    ) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-        """Return a page of a znode's history, and the ``before`` of the next page or 0 at the end.
-
-        The page covers the newest ``limit`` changes before revision ``before``, or fewer if their
-        values are large. Rows that ``who`` may not read are left out. Raises NoNodeError,
-        NoAuthError.
-        """
-        authorization.require_role(path, READ, who)
-        yield from self.reader.load_last_acl(path)
-        today = self.reader.acl(path)
-        access = authorization.HistoryAccess(self.reader)
-        if not access.may_read(path, who):
-            if today is None:
-                return [], 0
-            raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-        # The password hashes in an old ACL are shown only if both that ACL and the latest one grant
-        # ADMIN, as in ``visible_acl``. The latest ACL is checked now, because the tree can change
-        # during the next ``yield``. The rest of this method reads only history.
-        is_admin = authorization.allows(path, self.reader.last_acl(path) or (), ADMIN, who)
-        head = self.reader.last_revision(path)
-        past = history_of(self._journal, path, head, before, HISTORY_READ_BYTES_MAX)
-        found, following = yield from _page(past, limit, lambda: self.reader.floor)
-        if not found and today is None:
-            raise NoNodeError(f"{path} does not exist and has no retained history")
-        allowed: list[dict[str, Any]] = []
-        size = revision = work = 0
-        for row in found:
-            if size > HISTORY_BYTES_MAX and row["revision"] != revision:
-                return allowed, revision
-            packed, revision = row.pop("acl"), row["revision"]
-            work += 1 + (len(packed) >> 8)
-            if work > HISTORY_ROWS_AT_ONCE:
-                work = 0
-                yield
-            yield from self.reader.acl_loader.load(packed)
-            acl = unpack(packed)
-            size += len(row["data"] or b"") + _id_bytes(acl)
-            if authorization.allows(path, acl, READ, who):
-                allowed.append(row)
-                if with_acls:
-                    is_whole = is_admin and authorization.allows(path, acl, ADMIN, who)
-                    row["acl"] = acl if is_whole else (yield from _redacted(acl))
-        return allowed, following
+        rows, following = yield from view.history(path, before, limit, with_acls=True)
+        return [(yield from _encodable(rows, rows)), self._views.floor, following]
 
     def _do_usage(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
-        who = conn.identities_here if conn is not None else ()
-        return [(yield from usage_page(lambda: self.reader, _path(arguments), arguments, who))]
+        return [(yield from self._view(conn).usage(_path(arguments), arguments))]
 
     def _do_search(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
-        who = conn.identities_here if conn is not None else ()
-        return [(yield from search_page(lambda: self.reader, _path(arguments), arguments, who))]
+        return [(yield from search_page(self._view(conn), _path(arguments), arguments))]
 
     def _do_why_session(
         self, conn: Connection | None, arguments: dict[str, Any]
     ) -> Steps[list[Any]]:
-        who = self._judged_by(conn)
+        view = self._report_view(conn)
         session = _integer(arguments, "session")
         row = self._store.machine.sessions.get(session)
         if row is not None:
-            return [{"state": "open", **(yield from self._open_session(session, who))}]
+            return [{"state": "open", **(yield from self._open_session(session, view))}]
         ended = self._store.machine.ended_session(session)
         if ended is None:
             raise NoNodeError(
@@ -621,28 +518,14 @@ class Admin:
             )
         public = {key: value for key, value in ended.items() if key not in _PRIVATE}
         paths = ended["ephemerals"]
-        return [{"state": "ended", **public, **(yield from self._owned(paths, len(paths), who))}]
+        shown = yield from view.listable(paths[:EPHEMERALS_LISTED_MAX])
+        return [{"state": "ended", **public, "ephemerals": shown, "ephemeral_count": len(paths)}]
 
-    def _judged_by(self, conn: Connection | None) -> tuple[Identity, ...]:
-        if conn is None:
-            return ()
-        return self._operators.session_viewer(conn.identities_here, conn.address)
-
-    def _owned(
-        self, paths: list[str], count: int, who: tuple[Identity, ...]
-    ) -> Generator[None, None, dict[str, Any]]:
-        shown = yield from authorization.visible_paths_in_steps(
-            lambda: self.reader, paths[:EPHEMERALS_LISTED_MAX], who
-        )
-        return {"ephemerals": shown, "ephemeral_count": count}
-
-    def _open_session(
-        self, session: int, who: tuple[Identity, ...]
-    ) -> Generator[None, None, dict[str, Any]]:
+    def _open_session(self, session: int, view: ReportView) -> Steps[dict[str, Any]]:
         row = self._store.machine.sessions.get(session)
         assert row is not None
         here = self._context.attached.get(session)
-        owned = (yield from owned_in_steps(lambda: self.reader, session)) if row.ephemerals else []
+        owned = (yield from view.ephemerals(session)) if row.ephemerals else []
         return {
             "session": session,
             "generation": row.generation,
@@ -651,7 +534,8 @@ class Admin:
             "client": row.client,
             "last_seq": row.last_seq,
             "here": here is not None,
-            **(yield from self._owned(owned, row.ephemerals, who)),
+            "ephemerals": owned,
+            "ephemeral_count": row.ephemerals,
         }
 
     def _do_result_of(self, conn: Connection | None, arguments: dict[str, Any]) -> list[Any]:
@@ -660,7 +544,6 @@ class Admin:
         The outcome is "applied", "not yet" (the session is still open), "not applied", or "unknown"
         (the result was discarded).
         """
-        who = conn.identities_here if conn is not None else ()
         session, seq = _integer(arguments, "session"), _integer(arguments, "seq")
         machine = self._store.machine
         row = machine.sessions.get(session)
@@ -668,17 +551,17 @@ class Admin:
             _check_secret(row.secret_hash, arguments["secret"])
             if seq > row.last_seq:
                 return ["not yet", 0, 0, []]
-            return _outcome(self.reader, who, machine.sessions.results_of(session, seq))
+            return _outcome(self._view(conn), machine.sessions.results_of(session, seq))
         ended = machine.ended_session(session)
         if ended is None:
             raise SessionExpiredError(f"session {session:#x} is no longer known")
         _check_secret(ended["secret_hash"], arguments["secret"])
         if seq > ended["last_seq"]:
             return ["not applied", 0, 0, []]
-        return _outcome(self.reader, who, machine.result_of(session, seq))
+        return _outcome(self._view(conn), machine.result_of(session, seq))
 
     def _do_sessions(self, conn: Connection | None, arguments: dict[str, Any]) -> Steps[list[Any]]:
-        who = self._judged_by(conn)
+        view = self._report_view(conn)
         after = _integer(arguments, "after", 0)
         ids = [session for session in sorted(self._store.machine.sessions.ids()) if session > after]
         page: list[dict[str, Any]] = []
@@ -692,7 +575,7 @@ class Admin:
             room -= row.ephemerals
             if page and room < 0:
                 return [page, True]
-            page.append((yield from self._open_session(session, who)))
+            page.append((yield from self._open_session(session, view)))
         return [page, len(ids) > SESSIONS_LISTED_MAX]
 
 
@@ -728,56 +611,6 @@ def _declaration(op: int) -> AdminDeclaration:
 
 def _has_before(arguments: dict[str, Any]) -> bool:
     return "path" in arguments and bool(arguments.get("before")) and arguments.get("since") is None
-
-
-def _page(
-    past: Iterator[dict[str, Any] | None], limit: int, floor: Callable[[], int]
-) -> Generator[None, None, tuple[list[dict[str, Any]], int]]:
-    """Return a page of rows, and the ``before`` of the next page or 0 at the end.
-
-    All changes that one revision made to the path are on one page. ACLs stay encoded, so the
-    identities in long ACLs do not count towards the page's size here. ``Admin.history`` counts them
-    later and may shorten the page.
-    """
-    rows: list[dict[str, Any]] = []
-    size = acl_bytes = 0
-    try:
-        for row in past:
-            if row is None:
-                yield
-                continue
-            is_large = size > HISTORY_BYTES_MAX or acl_bytes > HISTORY_ACL_BYTES_MAX
-            if (len(rows) >= limit or is_large) and row["revision"] != rows[-1]["revision"]:
-                return rows, rows[-1]["revision"]
-            rows.append(row)
-            size += len(row["data"] or b"") + sum(len(it[1]) for it in row["who"] or ())
-            acl_bytes += len(row["acl"])
-            if not is_large and len(row["acl"]) <= UNPACED_BYTES_MAX:
-                size += _id_bytes(unpack(row["acl"]))
-    except LimitError:
-        return rows, rows[-1]["revision"]
-    except CompactedError:
-        trimmed = floor()
-        return [it for it in rows if it["revision"] > trimmed], 0
-    return rows, 0
-
-
-def _id_bytes(acl: tuple[Acl, ...]) -> int:
-    return sum(len(entry.id) for entry in acl)
-
-
-def _redacted(acl: tuple[Acl, ...]) -> Generator[None, None, tuple[Acl, ...]]:
-    entries: list[Acl] = []
-    for at in range(0, len(acl), LOADED_AT_ONCE):
-        if at:
-            yield
-        entries += authorization.redacted(acl[at : at + LOADED_AT_ONCE])
-    return tuple(entries)
-
-
-def _shown(row: dict[str, Any]) -> dict[str, Any]:
-    """Return a history row with the password hashes removed from its writer's identities."""
-    return {**row, "who": row["who"] and user_names(row["who"])}
 
 
 _PRIVATE: Final = frozenset({"secret_hash", "results"})
@@ -836,9 +669,9 @@ def _check_secret(expected: bytes, secret: object) -> None:
         raise AuthFailedError("the session's secret does not match")
 
 
-def _outcome(reader: TreeReader, who: tuple[Identity, ...], stored: Any) -> list[Any]:
+def _outcome(view: View, stored: Any) -> list[Any]:
     if stored is None:
         return ["unknown", 0, 0, []]
     code, revision, body = stored
-    code, body = visible_result(reader, who, code, body)
+    code, body = view.write_result(code, body)
     return ["applied", code, revision, list(body)]

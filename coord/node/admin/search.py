@@ -10,27 +10,25 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from codecs import getincrementaldecoder
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote_to_bytes
 
-from coord.model import authorization
-from coord.model.errors import BadArgumentsError, NoNodeError
+from coord.model.errors import BadArgumentsError
 from coord.model.limits import KIB
 from coord.model.paths import ROOT, is_inside
 from coord.model.steps import Steps
 from coord.model.unpacking import GZIP_MAGIC, Unpacking
-from coord.node.admin.arguments import integer_in
-from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
+from coord.node.arguments import integer_in
 from coord.protocol.native.search import FOUND_MAX, SCOPES, TEXT_MAX
-from coord.store.tables.znode_record import packed_acl_of
 
 if TYPE_CHECKING:
-    from coord.store.query.reader import TreeReader
+    from coord.node.view.views import View
 
-STEP_ZNODES: Final = 50
 STEP_BYTES: Final = 16 * KIB
-"""The search yields to the event loop after it has scanned this many bytes of values."""
+"""A value is searched in chunks of this size."""
+_BYTES_PER_WORK: Final = 64
+"""Searching so many bytes counts as 1 in the view's budget, so a chunk takes a whole step."""
 PAGE_WORK: Final = 20_000
 """A page ends after this much work, so that the client soon gets the matches found so far. Each
 znode counts as 1, and so does each KiB of its path and value."""
@@ -47,19 +45,14 @@ _PATH_PIECE: Final = re.compile(r".{1,512}[^%]{0,2}", re.DOTALL)
 _Decoder: Final = getincrementaldecoder("utf-8")
 
 
-def search_page(
-    reader: Callable[[], TreeReader], path: str, arguments: dict[str, Any], who: authorization.Who
-) -> Steps[dict[str, Any]]:
+def search_page(view: View, path: str, arguments: dict[str, Any]) -> Steps[dict[str, Any]]:
     """Return one page of matches. Raises BadArgumentsError, NoAuthError, NoNodeError."""
-    page, after = _Page(reader, path, arguments, who), cursor_of(arguments, path)
-    roots = yield from roots_of(reader, path, who)
-    if roots == [path] and reader().stat(path) is None:
-        raise NoNodeError(f"znode {path} does not exist")
-    following = yield from SubtreeWalk(reader, roots, who, STEP_ZNODES).page(after, page.visit)
+    page = _Page(view, path, arguments)
+    following, is_partial = yield from view.walk(path, arguments.get("after", ""), page.visit)
     return {
         "found": page.found,
         "looked_at": page.looked_at,
-        "is_partial": page.is_partial or roots != [path],
+        "is_partial": page.is_partial or is_partial,
         "cut_short": page.cut_short,
         "next": following,
     }
@@ -69,13 +62,7 @@ class _Page:
     """Collects the matches of one page. Values that the client may not read have no effect on where
     the page ends, so its end reveals nothing about them."""
 
-    def __init__(
-        self,
-        reader: Callable[[], TreeReader],
-        root: str,
-        arguments: dict[str, Any],
-        who: authorization.Who,
-    ) -> None:
+    def __init__(self, view: View, root: str, arguments: dict[str, Any]) -> None:
         text, scope = arguments.get("text"), arguments.get("in", "both")
         chroot = arguments.get("chroot", ROOT)
         if type(text) is not str or not 0 < len(text) <= TEXT_MAX:
@@ -90,17 +77,15 @@ class _Page:
         self.is_partial = False
         self.cut_short = 0
         """The gzip values without a match that could not be unpacked to their end."""
-        self._reader = reader
-        self._who = who
+        self._view = view
         self._word = text.casefold()
         self._in_paths, self._in_values = scope != "values", scope != "paths"
         self._chroot_chars = len(chroot.rstrip("/"))
         self._limit = integer_in("limit", arguments.get("limit", FOUND_MAX), 1, FOUND_MAX)
-        self._work = self._path_bytes = self._unpaused_bytes = 0
+        self._work = self._path_bytes = 0
 
-    def visit(self, path: str, record: bytes) -> Steps[bool]:
+    def visit(self, path: str, stat: bytes | None) -> Steps[bool]:
         """Search one znode, and return whether the page is full."""
-        packed = packed_acl_of(record)
         self.looked_at += 1
         self._work += 1 + len(path) // KIB
         visible = path[self._chroot_chars :] or ROOT
@@ -108,13 +93,10 @@ class _Page:
         if self._in_paths and not is_match and "%" in visible:
             self._work += _VALUE_WORK
             is_match = bool((yield from self._search(_percent_decoded(visible))))
-        stat = excerpt = None
-        if packed:
-            yield from self._reader().acl_loader.load(packed)
-        tree = self._reader()  # Do not yield between checking the ACL and reading the value.
-        if packed and not authorization.may_read(tree, path, self._who):
+        excerpt = None
+        if stat is None:
             self.is_partial = True
-        elif self._in_values and (read := tree.get(path)):
+        elif self._in_values and (read := (yield from self._view.get(path))):
             value, stat = read
             self._work += _VALUE_WORK + len(value) // KIB
             if value.startswith(GZIP_MAGIC):
@@ -123,8 +105,9 @@ class _Page:
             # ``_search``.
             elif len(value) > KIB or self._word in value.decode(errors="replace").casefold():
                 excerpt = yield from self._search(_chunks(value))
-        elif is_match:
-            stat = tree.stat(path)
+        elif self._in_values:  # It was deleted or protected during a pause.
+            stat = None
+            self.is_partial |= self._view.exists(path)
         if is_match or excerpt:
             self.found.append((path, stat, excerpt))
             self._path_bytes += len(path)
@@ -147,10 +130,8 @@ class _Page:
         U+FFFD."""
         decoder, text, at = _Decoder("replace"), "", -1
         for chunk in chunks:
-            self._unpaused_bytes += max(len(chunk), KIB)  # Decoding an empty chunk takes time too.
-            if self._unpaused_bytes >= STEP_BYTES:
-                self._unpaused_bytes = 0
-                yield
+            # Decoding an empty chunk takes time too.
+            yield from self._view.spend(max(len(chunk), KIB) // _BYTES_PER_WORK)
             if at < 0:
                 # Keep the end of the previous chunk, which can hold the start of a match and the
                 # excerpt's text before it.

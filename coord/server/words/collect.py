@@ -11,9 +11,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from coord.model import authorization
 from coord.model.acl import identities_of_address
-from coord.model.paths import CONFIG
 from coord.node.access import NodeAccess
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server.words import machine, render
@@ -36,7 +34,6 @@ from coord.server.words.info import (
 from coord.server.words.operations import name_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
     from coord.node.gateway.base.connection import Connection
@@ -66,22 +63,17 @@ class Collector:
         self._version = version
         self._directory = directory
         self._settings = settings
-        self.viewer: authorization.Who = ()
+        self._view = self._node.views.for_report((), "")
 
     def for_client(self, address: str) -> Collector:
         """A collector that lists the paths visible from ``address``: words carry no credentials."""
         collector = copy(self)
-        collector.viewer = self._node.settings.operators.session_viewer(
-            identities_of_address(address), address
-        )
+        collector._view = self._node.views.for_report(identities_of_address(address), address)
         return collector
 
     def requires_login(self) -> bool:
         """Whether anonymous clients are denied."""
         return self._node.settings.auth_required
-
-    def _visible(self, paths: list[str]) -> list[str]:
-        return authorization.visible_paths(self._node.reader, paths, self.viewer)
 
     # --- the node -------------------------------------------------------------------------------
 
@@ -147,7 +139,7 @@ class Collector:
             sent=sent,
             connections=self._listener.connections,
             outstanding=outstanding,
-            zxid=self._node.reader.revision,
+            zxid=self._node.views.revision,
             nodes=nodes,
         )
 
@@ -188,9 +180,8 @@ class Collector:
 
     def settings(self) -> SettingsInfo:
         """For ``conf``, with the members as /zookeeper/config lists them."""
-        found = self._node.reader.get(CONFIG)
         # The super user may have written anything there.
-        lines = found[0].decode(errors="replace").splitlines() if found else []
+        lines = self._node.views.config()[0].decode(errors="replace").splitlines()
         return replace(self._settings, is_observer=self._is_observer(), membership=tuple(lines))
 
     def directories(self) -> DirectoryInfo:
@@ -219,7 +210,9 @@ class Collector:
         return SessionsInfo(
             sessions=tuple(sorted((row.id, row.timeout_ms) for row in rows)),
             deadlines=self._deadlines(),
-            ephemerals=self._ephemerals(row.id for row in rows if row.ephemerals),
+            ephemerals=self._view.ephemerals_now(
+                (it.id for it in rows if it.ephemerals), LISTED_MAX
+            ),
             connections=tuple(
                 Deadline(
                     now_ms + conn.timeout_ms,
@@ -241,18 +234,6 @@ class Collector:
             Deadline(at_ms + skew_ms, f"{session:#x}") for session, at_ms in islice(due, LISTED_MAX)
         )
 
-    def _ephemerals(self, sessions: Iterator[int]) -> tuple[tuple[int, tuple[str, ...]], ...]:
-        room, owned = LISTED_MAX, []
-        for session in sessions:
-            paths = self._node.reader.owners(session, room)
-            room -= len(paths)
-            owned.append((session, paths))
-            if not room:
-                break
-        # One call for all sessions, so that a shared parent's ACL is checked once.
-        is_visible = set(self._visible([path for _, paths in owned for path in paths])).__contains__
-        return tuple([(session, tuple(filter(is_visible, paths))) for session, paths in owned])
-
     def watch_counts(self) -> WatchCounts:
         """For ``wchs``."""
         return WatchCounts(*self._node.registry.counts())
@@ -267,7 +248,7 @@ class Collector:
         )
         listed = tuple(islice(pairs, LISTED_MAX))
         more = len(listed) == LISTED_MAX
-        visible = set(self._visible(list(dict.fromkeys([it.path for it in listed]))))
+        visible = set(self._view.listable_now(list(dict.fromkeys([it.path for it in listed]))))
         shown = tuple(it for it in listed if it.path in visible)
         return WatchInfo(shown, max(0, (registry.total() if more else len(listed)) - len(shown)))
 

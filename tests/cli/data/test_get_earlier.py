@@ -15,7 +15,7 @@ from coord.cli.root import root
 from coord.model import errors
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_history
+from coord.node.view import subtree_history
 from coord.testing import Cluster
 from coord_client import earlier, sync
 

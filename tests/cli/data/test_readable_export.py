@@ -16,7 +16,7 @@ from coord.cli.data.revert import run
 from coord.model.acl import ADMIN, ALL, OPEN, READ, Acl
 from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_states
+from coord.node.view import subtree_states
 from coord.testing import Cluster
 from coord_client import sync
 from tests.cli.data.revert_world import LOCAL, OWN, World

@@ -15,7 +15,7 @@ from coord.model.acl import ADMIN, ALL, CREATE, DELETE, OPEN, READ, WRITE, Acl
 from coord.model.errors import ConnectionLostError
 from coord.model.limits import DATA_BYTES_MAX, HISTORY_ENTRIES_MAX
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_history
+from coord.node.view import subtree_history
 from coord.revert import writes
 from coord.revert.moment import Moment, parse_moment
 from coord.store.query import reader

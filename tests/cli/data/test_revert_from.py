@@ -25,7 +25,7 @@ from coord.model import requests as rq
 from coord.model.acl import READ_ONLY
 from coord.model.errors import NoAuthError, NoNodeError, StorageError
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_states
+from coord.node.view import subtree_states
 from coord.revert import surroundings, writes
 from coord.store.engine.memory_kv import unpack_image
 from coord.store.query import reader

@@ -6,7 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.steps import to_end
-from coord.node.admin import requests as admin
+from coord.node.view import history as pages
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.protocol.native.server import NativeCodec
 from coord.store.query import history
@@ -29,7 +29,7 @@ def test_a_step_reads_one_record_of_a_large_entry(monkeypatch):
 
     monkeypatch.setattr(history.JournalReader, "record", counted)
     monkeypatch.setattr(history, "SEARCHED_BYTES", 1)
-    monkeypatch.setattr(admin, "HISTORY_READ_BYTES_MAX", 1)
+    monkeypatch.setattr(pages, "HISTORY_READ_BYTES_MAX", 1)
     seen, before = [], 0
     for _ in revisions:
         (xid,) = peer.send(rq.Admin(rq.HISTORY, {"path": paths[-1], "before": before}))
@@ -80,10 +80,10 @@ def test_many_changes_in_one_revision_are_read_in_steps(monkeypatch):
 def test_a_revision_that_is_trimmed_while_it_is_read_is_left_out(pauses):
     """A page never has only some changes of a revision."""
     single, _, revision = repeated_sets()
-    steps = single.node.admin.history("/a", None, 100, ())
+    steps = single.node.views.of(()).history("/a", None, 100)
     for _ in range(pauses):
         next(steps)
-    single.node.admin.reader.floor = revision
+    single.node.reader.floor = revision
 
     rows, following = to_end(steps)
 

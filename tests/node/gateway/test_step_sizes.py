@@ -15,9 +15,9 @@ from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.admin.requests import Admin
 from coord.node.gateway.watches import catch_up
+from coord.node.view.changes import LOOK_MAX, gather_steps
 from coord.protocol.native.long_replies import ITEMS_AT_ONCE, packed_in_steps
 from coord.protocol.native.server import NativeCodec
-from coord.server.http.ui.feed import LOOK_MAX, gather_steps
 from coord.store.apply import retention
 from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.query import ephemerals, history

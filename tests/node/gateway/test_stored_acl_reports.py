@@ -12,8 +12,8 @@ from coord.model.errors import NoAuthError
 from coord.model.recipes import LOCK_PATH_TTL_MS, MARKS
 from coord.model.steps import to_end
 from coord.model.znode import CreateMode
-from coord.node.admin import requests as admin
 from coord.node.core.lock_paths import IDLE_MS, LockPathSweeper
+from coord.node.view import history
 from tests.node.single import create, get
 from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
 
@@ -74,7 +74,7 @@ def test_a_page_of_history(world, monkeypatch):
     former = [world.single.node.reader.acl(path)[0] for path in PATHS]
     former.append((*former[0][:ENTRIES], Acl(READ, "world", "anyone")))
     revisions = [world.native.call(rq.SetAcl("/d", acl, -1)).revision for acl in former]
-    monkeypatch.setattr(admin, "HISTORY_BYTES_MAX", 9 * sum(len(it.id) for it in former[0]))
+    monkeypatch.setattr(history, "HISTORY_BYTES_MAX", 9 * sum(len(it.id) for it in former[0]))
     rows, _, following = ask(world, rq.Admin(rq.HISTORY, {"path": "/d"})).body
     shown = [tuple(Acl(*it) for it in row["acl"]) for row in rows]
     assert shown == [redacted(acl) for acl in former[:0:-1]]

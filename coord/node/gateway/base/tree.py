@@ -20,6 +20,7 @@ class CurrentTree:
     def __init__(self, store: MemberStore) -> None:
         self._store = store
         self.reader = TreeReader(store.tree)
+        self.installs = 0
 
     def get(self) -> TreeReader:
         """Return ``reader``. Pass this method instead of the reader to code that may still be
@@ -30,3 +31,4 @@ class CurrentTree:
         """Switch to the tree of an installed snapshot."""
         self.reader.close()
         self.reader = TreeReader(self._store.tree)
+        self.installs += 1

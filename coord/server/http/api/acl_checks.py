@@ -13,6 +13,7 @@ from coord.model.steps import Steps
 from coord.model.types import ReadLevel
 from coord.model.znode import Stat
 from coord.node.gateway.auth.identity import digest_of, resolve_acl_in_steps
+from coord.server.http.backend.local_client import Caller
 from coord.server.http.common.errors import NotSecureError
 from coord.server.http.common.forms import ENTRIES_AT_ONCE, PERMISSIONS, stat_fields
 from coord.server.http.common.params import member
@@ -41,11 +42,10 @@ def hash_passwords(call: Call, entries: list[Any]) -> Steps[None]:
         entry["id"] = digest_of(f"{name}:{password}", call.node.settings.digest_algorithm)
 
 
-async def current_permissions(call: Call, path: str, who: Who) -> list[str]:
-    """The names of the permissions that ``who`` has on a znode."""
-    await call.load_acl(path)
-    tree = call.node.reader
-    return [name for name, bit in PERMISSIONS.items() if authorization.may(tree, path, bit, who)]
+async def current_permissions(call: Call, caller: Caller, path: str) -> list[str]:
+    """The names of the caller's permissions on a znode."""
+    granted = await call.read(caller, lambda view: view.permissions(path))
+    return [name for name, bit in PERMISSIONS.items() if granted & bit]
 
 
 async def preview(call: Call, write: rq.SetAcl) -> dict[str, Any]:
@@ -55,14 +55,13 @@ async def preview(call: Call, write: rq.SetAcl) -> dict[str, Any]:
     async with call.caller() as caller:
         proven, who = caller.conn.identities or (), caller.conn.identities_here
         # The checks are in the order of the write's, so that both report the same error.
-        for _ in authorization.check_quota_write(lambda: call.node.reader, write, who):
-            await call.take_turn()
+        await call.run(call.view(caller).check_quota_write(write))
         acl = await call.run(resolve_acl_in_steps(write.acl, proven, is_zookeeper=False))
         if isinstance(acl, str):
             raise InvalidAclError(acl)
         authorization.require_role(path, ADMIN, who)
         reply = await caller.ask(rq.GetAcl(path, int(ReadLevel.LINEARIZABLE)))
-    before = await current_permissions(call, path, who)
+        before = await current_permissions(call, caller, path)
     if "admin" not in before:
         raise NoAuthError(f"the ACL of {path} does not allow this")
     stat = reply.body[1]

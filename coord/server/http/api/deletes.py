@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import DELETE
-from coord.model.errors import LimitError, NoAuthError, NoNodeError, NotEmptyError, TransactionError
+from coord.model.errors import NoNodeError, NotEmptyError, TransactionError
 from coord.model.limits import TXN_BYTES_MAX
-from coord.model.paths import parent_of
 from coord.model.types import ReadLevel
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from coord.server.http.context.calls import Call
 
@@ -21,7 +18,6 @@ DELETED_MAX: Final = 10_000
 """The largest subtree, in znodes, that a request may delete."""
 BATCH: Final = 200
 BATCH_BYTES: Final = TXN_BYTES_MAX // 2
-LISTED_AT_ONCE: Final = 500
 RACES_MAX: Final = 16
 
 
@@ -36,7 +32,7 @@ async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[lis
         revisions: list[int] = []
         deleted = 0
         for _ in range(RACES_MAX):
-            found = await _below(call, path, caller.conn.identities_here)
+            found = await call.read(caller, lambda view: view.deletable(path, DELETED_MAX))
             try:
                 for batch in _batches(found):
                     operations = tuple(rq.Delete(each, -1) for each in batch)
@@ -66,46 +62,3 @@ def _batches(paths: list[str]) -> Iterator[list[str]]:
 
 def _is_race(error: TransactionError) -> bool:
     return bool({NoNodeError.code, NotEmptyError.code} & set(error.results))
-
-
-async def _check_parents(
-    call: Call, root: str, parents: Iterable[str], who: authorization.Who
-) -> bool:
-    """Raise TransactionError unless the caller may delete the children of every parent.
-
-    The delete itself would fail too, but its error could name a znode that the caller may not list.
-    Returns False if a parent was deleted while an ACL was being loaded.
-    """
-    for parent in parents:
-        await call.load_acl(parent)
-        if call.node.reader.stat(parent) is None:
-            return False
-        if not authorization.may(call.node.reader, parent, DELETE, who):
-            error = TransactionError(f"an ACL at or below {root} does not allow deleting children")
-            error.results = (NoAuthError.code,)
-            raise error
-    return True
-
-
-async def _below(call: Call, path: str, who: authorization.Who) -> list[str]:
-    """The node and all below it, children before parents. Raises CoordError."""
-    found: list[str] = []
-    await call.take_turn()
-    after, more = "", True
-    while more:
-        page, more = call.node.reader.look(path, after, LISTED_AT_ONCE)
-        parents = dict.fromkeys(parent_of(below) for below, _ in page if below != path)
-        if not await _check_parents(call, path, parents, who):
-            more = True
-            continue
-        found += [below for below, _ in page]
-        if not found:
-            raise NoNodeError(f"znode {path} does not exist")
-        if len(found) > DELETED_MAX:
-            raise LimitError(
-                f"cannot delete {path}: the subtree has more than {DELETED_MAX} znodes"
-            )
-        after = found[-1]
-        await call.take_turn()
-    found.reverse()
-    return found

@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.authorization import with_current_grants
 from coord.model.errors import NoNodeError
 from coord.model.limits import MIB
 from coord.model.types import ReadLevel
-from coord.node.gateway.auth.identity import user_names
-from coord.server.http.backend.deleted import deleted_children
+from coord.node.view.views import View
 from coord.server.http.common.forms import stat_or_none, value_fields
 from coord.server.http.common.json_chunks import Items
 from coord.server.http.common.schemas import (
@@ -39,7 +37,6 @@ from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
-    from coord.store.query.backwards import Earlier
 
 CHANGES_MAX: Final = 500
 READ_AT_ONCE: Final = 16
@@ -57,12 +54,11 @@ async def history(call: Call) -> web.StreamResponse:
         with contextlib.suppress(NoNodeError):  # A deleted znode can still have a history.
             await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
         rows, following = await _rows(call, caller, path, before, limit, with_values=with_values)
-    reader = call.node.reader
     changes = map(_change, rows)
     return answer({
         "path": path,
-        "revision": reader.revision,
-        "floor": reader.floor,
+        "revision": call.node.views.revision,
+        "floor": call.node.views.floor,
         "changes": Items(changes) if len(rows) > CHANGES_MAX else list(changes),
         "more": following > 0,
         "next": following or None,
@@ -77,12 +73,11 @@ async def _rows(
     await call.take_turn()
     size = 0
     if before:
-        before = await call.run(call.node.history_start(path, before, caller.conn.identities_here))
+        before = await call.run(call.view(caller).history_start(path, before))
     while True:
         wanted = min(READ_AT_ONCE, limit - len(rows))
-        page = partial(call.node.history, path, before or None, wanted)
-        steps = with_current_grants(lambda: caller.conn.identities_here, page)
-        found, before = await call.run(steps)
+        page = partial(View.history, path=path, before=before or None, limit=wanted)
+        found, before = await call.read(caller, page)
         if not with_values:
             for row in found:
                 row["data"] = None
@@ -109,7 +104,7 @@ def _change(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def _users(who: Any) -> list[str]:
-    return [f"{scheme}:{name}" for scheme, name in user_names(who or ())]
+    return [f"{scheme}:{name}" for scheme, name in who or ()]
 
 
 async def deleted(call: Call) -> web.StreamResponse:
@@ -117,29 +112,15 @@ async def deleted(call: Call) -> web.StreamResponse:
     path, limit = call.path, call.query.number("limit", 50, 1, CHANGES_MAX)
     skip = call.query.number("skip", 0)
     async with call.caller() as caller, call.services.long_work:
-        search = partial(deleted_children, call.node, path, skip, limit + 1)
-        found = await call.run(with_current_grants(lambda: caller.conn.identities_here, search))
+        found = await call.read(caller, lambda view: view.deleted_children(path, skip, limit + 1))
     return answer({
         "path": path,
-        "floor": call.node.reader.floor,
-        "revision": call.node.reader.revision,
+        "floor": call.node.views.floor,
+        "revision": call.node.views.revision,
         "history": call.node.history_reach(),
-        "deleted": Items(_deletion(call, it) for it in list(found.values())[:limit]),
+        "deleted": Items({**it, "who": _users(it["who"])} for it in found[:limit]),
         "truncated": len(found) > limit,
     })  # fmt: skip
-
-
-def _deletion(call: Call, change: Earlier) -> dict[str, Any]:
-    row = change.row
-    return {
-        "path": change.path,
-        "revision": row.revision,
-        "wall_ms": row.wall_ms,
-        "session": row.session,
-        "address": row.address,
-        "who": _users(row.who),
-        "exists": call.node.reader.stat(change.path) is not None,
-    }
 
 
 _ENTRY: Final = {

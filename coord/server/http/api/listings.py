@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,8 +14,9 @@ from coord.model import requests as rq
 from coord.model.acl import READ
 from coord.model.errors import NoAuthError, NoNodeError
 from coord.model.paths import join
+from coord.model.steps import Steps
 from coord.model.types import ReadLevel
-from coord.node.gateway.auth.confined import ancestor_page, ancestor_stat
+from coord.node.view.views import View
 from coord.server.http.common.forms import stat_fields, stat_or_none, type_fields
 from coord.server.http.common.schemas import (
     COUNT,
@@ -38,6 +39,7 @@ from coord.server.http.context.calls import Call, Endpoint
 
 if TYPE_CHECKING:
     from coord.node.gateway.base.connection import Connection
+    from coord.server.http.backend.local_client import Caller
 
 CHILDREN_MAX: Final = 1_000
 
@@ -51,80 +53,45 @@ async def children(call: Call) -> web.StreamResponse:
     await wait_applied(call.node, query.number("min_revision", 0))
     async with call.caller() as caller:
         if revision:
-            return await _children_then(call, caller.conn, path, revision, (after, limit))
+            return await _children_then(call, caller, path, revision, (after, limit))
         await caller.ask(rq.Exists(path, False, int(level)))
         await call.take_turn()
-        await call.load_acl(path)
-        reflects = call.node.reader.revision
-        names, stat, more = _listed(call, caller.conn, path, after, limit)
 
-        async def look(name: str) -> bytes | None:
-            await call.load_acl(join(path, name))
-            return _readable_stat(call, caller.conn, join(path, name))
+        def listing(view: View) -> Steps[web.StreamResponse]:
+            names, stat, more = yield from view.children(path, after, limit)
+            reflects, entries = call.node.views.revision, []
+            for name in names:
+                if wants_stats:
+                    entries.append(
+                        _entry(call, path, name, (yield from view.stat(join(path, name))))
+                    )
+                else:
+                    entries.append({"name": name})
+            return _page(path, reflects, stat, entries, more=more)
 
-        entries = await _entries(call, path, names, look if wants_stats else None, call.take_turn)
-    return _page(path, reflects, stat, entries, more=more)
-
-
-def _listed(
-    call: Call, conn: Connection, path: str, after: str, limit: int
-) -> tuple[list[str], bytes, bool]:
-    reads, who = call.node.reads, conn.identities_here
-    if stat := ancestor_stat(call.node.reader, path, who):
-        granted = authorization.names_toward_grants(path, who)
-        names, more = ancestor_page(call.node.reader.stat, path, granted, after, limit)
-        return names, stat, more
-    authorization.require_role(path, READ, who)
-    reads.check_readable(conn, path)
-    listed = call.node.reader.children(path, after, limit)
-    assert listed is not None, "found a moment ago"
-    return listed
-
-
-def _readable_stat(call: Call, conn: Connection, path: str) -> bytes | None:
-    """The packed Stat, or None if the znode is missing or the caller may not read it."""
-    reads = call.node.reads
-    if conn.is_confined:
-        with suppress(NoAuthError, NoNodeError):
-            if stat := ancestor_stat(call.node.reader, path, conn.identities_here):
-                return stat
-    return call.node.reader.stat(path) if reads.may_read(conn, path) else None
+        return await call.read(caller, listing)
 
 
 async def _children_then(
-    call: Call, conn: Connection, path: str, revision: int, page: tuple[str, int]
+    call: Call, caller: Caller, path: str, revision: int, page: tuple[str, int]
 ) -> web.StreamResponse:
     async with call.services.long_work:
         past = await call.services.pasts.at(revision)
-        _, stat = await past.read(path, conn)
-        names, more = await past.children(path, *page)
-
-        async def pause() -> None:
+        names, stat, more = await call.read(caller, lambda it: it.children_then(past, path, *page))
+        entries = []
+        for name in names:
             await call.take_turn()
-            await past.caught_up()
-
-        entries = await _entries(
-            call, path, names, lambda name: past.readable_stat(join(path, name), conn), pause
-        )
+            found = None
+            with suppress(NoAuthError, NoNodeError):
+                read = partial(View.get_then, past=past, path=join(path, name))
+                _, found = await call.read(caller, read)
+            entries.append(_entry(call, path, name, found))
     return _page(path, revision, stat, entries, more=more)
 
 
-async def _entries(
-    call: Call,
-    path: str,
-    names: list[str],
-    look: Callable[[str], Awaitable[bytes | None]] | None,
-    pause: Callable[[], Awaitable[None]],
-) -> list[dict[str, Any]]:
-    if look is None:
-        return [{"name": name} for name in names]
-    entries: list[dict[str, Any]] = []
-    for name in names:
-        await pause()
-        stat = await look(name)
-        kind = call.node.reader.type_of(join(path, name), stat) if stat else None
-        entries.append({"name": name, "stat": stat_or_none(stat), **type_fields(kind)})
-    return entries
+def _entry(call: Call, parent: str, name: str, stat: bytes | None) -> dict[str, Any]:
+    kind = call.node.views.type_of(join(parent, name), stat) if stat else None
+    return {"name": name, "stat": stat_or_none(stat), **type_fields(kind)}
 
 
 def _page(

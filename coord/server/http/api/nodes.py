@@ -70,7 +70,7 @@ async def get(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         if revision:
             past = await call.services.pasts.at(revision)
-            data, stat = await past.read(path, caller.conn)
+            data, stat = await call.read(caller, lambda view: view.get_then(past, path))
         else:
             reply = await caller.ask(rq.Get(path, False, int(level)))
             (data, stat), revision = reply.body, reply.revision
@@ -78,7 +78,7 @@ async def get(call: Call) -> web.StreamResponse:
     if BYTES in call.request.headers.get("Accept", ""):
         return _bare(data, stat, revision)
     value = value_fields(data, as_base64=as_base64)
-    kind = type_fields(call.node.reader.type_of(path, stat))
+    kind = type_fields(call.node.views.type_of(path, stat))
     return answer({"path": path, "revision": revision, **value, "stat": stat_fields(stat), **kind})
 
 
@@ -180,7 +180,7 @@ async def get_acl(call: Call) -> web.StreamResponse:
     path, level = call.path, call.query.level()
     async with call.caller() as caller:
         reply = await caller.ask(rq.GetAcl(path, int(level)))
-        permissions = await current_permissions(call, path, caller.conn.identities_here)
+        permissions = await current_permissions(call, caller, path)
     entries, stat = reply.body
     acl = list(acl_fields(entries)) if isinstance(entries, list) else Items(acl_fields(entries))
     return answer({

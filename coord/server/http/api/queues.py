@@ -74,7 +74,7 @@ def _count(
     With more than ``listed_max`` children, all are counted without checking their names.
     """
     if (directory := (yield from look.child(path, name))) is None:
-        return None if look.exists(join(path, name)) else 0
+        return None if look.view.exists(join(path, name)) else 0
     if (children := directory[2].num_children) > listed_max:
         return children
     listed = yield from look.names(join(path, name))
@@ -108,10 +108,13 @@ async def list_letters(call: Call) -> web.StreamResponse:
     async with call.caller() as caller:
         await require_recipe(caller, path, _QUEUE)
         await call.take_turn()
-        look, dead = Look(call, caller.conn.identities_here, _QUEUE), join(path, "dead")
-        if await call.run(look.child(path, "dead")) is None and look.exists(dead):
-            raise NoAuthError(f"no permission to read {dead}")
-        names, _, more = call.node.reader.children(dead, after, limit) or ([], b"", False)
+        look, dead = Look(call, call.view(caller), _QUEUE), join(path, "dead")
+        try:
+            names, _, more = await call.run(look.view.children(dead, after, limit))
+        except NoNodeError:
+            names, more = [], False
+        except NoAuthError:
+            raise NoAuthError(f"no permission to read {dead}") from None
         letters = []
         for name in names:
             if look.size >= STEP_BYTES:

@@ -14,12 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
-from coord.model import authorization
 from coord.model import requests as rq
-from coord.model.acl import OPEN, READ, UNPACED_BYTES_MAX, Acl
+from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, NoNodeError
 from coord.model.instances import WEIGHT_MAX, decode_instance
-from coord.model.limits import KIB, MIB
+from coord.model.limits import MIB
 from coord.model.paths import check_path, join, name_of, parent_of
 from coord.model.recipe_steps import RecipeSteps, checked_member_name
 from coord.model.recipes import (
@@ -31,8 +30,8 @@ from coord.model.recipes import (
 )
 from coord.model.steps import Steps
 from coord.model.types import ReadLevel
-from coord.model.work_queues import QUEUE_MARK
 from coord.model.znode import Stat
+from coord.node.view.views import View
 from coord.server.http.backend.local_client import Caller
 from coord.server.http.backend.lock_queue import CallerChannel, Grant, LockQueue
 from coord.server.http.backend.parents import PARENTS_MAX
@@ -71,9 +70,6 @@ STEP_BYTES: Final = 4 * MIB
 ENTRY_BYTES: Final = 400
 DECODED_BYTES: Final = 100 * ENTRY_BYTES
 """The cost of the service members to decode before yielding to other work."""
-USUAL_ACLS: Final = 8
-"""This many distinct ACLs of up to 1 KiB are checked without yielding, so that a typical recipe is
-read at a single revision."""
 WAIT_MS_MAX: Final = 60_000
 
 
@@ -103,29 +99,27 @@ async def _listed(call: Call, kind: Kind) -> web.StreamResponse:
     under, after = call.query.path("under"), call.query.text("after")
     limit = call.query.number("limit", 100, 1, FOUND_MAX)
 
-    def find(who: authorization.Who) -> Steps[tuple[Look, list[dict[str, Any]], str | None]]:
-        look, found, visited = Look(call, who, kind), [], count(1)
+    def find(view: View) -> Steps[tuple[Look, list[dict[str, Any]], str | None]]:
+        look, found, visited = Look(call, view, kind), [], count(1)
 
-        def visit(path: str, packed: bytes) -> Steps[bool]:
-            stat, is_full = Stat.unpack(packed), next(visited) >= LOOKED_MAX
-            if stat.data_length in kind.mark_bytes:
-                if stat.num_children > FEW_CHILDREN:
+        def visit(path: str, stat: bytes | None) -> Steps[bool]:
+            is_full = next(visited) >= LOOKED_MAX
+            if stat is not None:
+                if Stat.unpack(stat).num_children > FEW_CHILDREN:
                     yield  # The walk has just read a page.
-                yield from call.node.reader.load_acl(path)
-                if look.is_marked(path) and (recipe := (yield from kind.describe(look, path))):
+                if recipe := (yield from look.describe(path)):
                     found.append(recipe)
                     is_full |= len(found) >= limit or look.size >= STEP_BYTES
                     yield
             return is_full
 
-        following = yield from call.node.walk(under, after, who, visit, partial(_is_backlog, call))
+        following, _ = yield from view.walk(under, after, visit, kind.mark_bytes)
         return look, found, following
 
     async with call.services.long_work, call.caller() as caller:
         await caller.ask(rq.Exists(under, False, int(ReadLevel.STALE)))
-        steps = authorization.with_current_grants(lambda: caller.conn.identities_here, find)
-        look, found, following = await call.run(steps)
-    revision = call.node.reader.revision
+        look, found, following = await call.read(caller, find)
+    revision = call.node.views.revision
     await look.add_members(call)
     return answer({
         "revision": revision,
@@ -135,16 +129,6 @@ async def _listed(call: Call, kind: Kind) -> web.StreamResponse:
     })  # fmt: skip
 
 
-def _is_backlog(call: Call, path: str) -> bool:
-    """Whether it holds a work queue's items or dead letters, which are many and never recipes."""
-    if name_of(path) not in ("items", "dead"):
-        return False
-    reader, queue = call.node.reader, parent_of(path)
-    stat = reader.stat(queue)
-    found = reader.get(queue) if stat and Stat.unpack(stat).data_length == len(QUEUE_MARK) else None
-    return found is not None and found[0] == QUEUE_MARK
-
-
 _Child = tuple[str, bytes, Stat]
 """Name, value and stat."""
 
@@ -152,12 +136,11 @@ _Child = tuple[str, bytes, Stat]
 class Look:
     """Reads recipes for one request, leaving out the znodes that the caller may not read."""
 
-    def __init__(self, call: Call, who: tuple[tuple[str, str], ...], kind: Kind) -> None:
+    def __init__(self, call: Call, view: View, kind: Kind) -> None:
+        self.view = view
         self._node = call.node
-        self._who = who
         self._kind = kind
-        self._usual: set[bytes] = set()
-        self.revision = call.node.reader.revision
+        self.revision = call.node.views.revision
         """The revision at which the last recipe's holder or first members were read."""
         self.size = 0
         """About the bytes that the znodes read so far take in a response."""
@@ -181,32 +164,23 @@ class Look:
                 instance = _instance(path, name, data, drained)
                 service["members"].append({**entry_of(name, data, stat), "instance": instance})
 
-    def is_marked(self, path: str) -> bool:
-        """Whether the caller may read a recipe of this kind there."""
-        found = self.read(path)
+    def describe(self, path: str) -> Steps[dict[str, Any] | None]:
+        """Describe the recipe at a path, or return None if the caller may not read one there."""
+
+        def steps() -> Steps[dict[str, Any] | None]:
+            is_marked = yield from self._is_marked(path)
+            return (yield from self._kind.describe(self, path)) if is_marked else None
+
+        return self.view.at_one_revision(steps())
+
+    def _is_marked(self, path: str) -> Steps[bool]:
+        found = yield from self.read(path)
         return found is not None and self._kind.is_mark(found[0])
 
-    def _load(self, path: str) -> Steps[None]:
-        """Load the znode's ACL in steps if it is long, so that ``read`` does not block."""
-        packed = self._node.reader.packed_acl(path) or b""
-        if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
-            self._usual.add(packed)
-        if len(packed) > UNPACED_BYTES_MAX and packed not in self._usual:
-            yield from self._node.reader.acl_loader.load(packed)
-
-    def read(self, path: str) -> tuple[bytes, Stat] | None:
+    def read(self, path: str) -> Steps[tuple[bytes, Stat] | None]:
         """The value and stat; None if the znode is missing or unreadable."""
-        reader = self._node.reader
-        found = reader.get(path)
-        if found is None or not authorization.may_read(reader, path, self._who):
+        if (found := (yield from self.view.get(path))) is None:
             return None
-        return self._counted(found)
-
-    def exists(self, path: str) -> bool:
-        """Whether there is a znode, readable or not."""
-        return self._node.reader.stat(path) is not None
-
-    def _counted(self, found: tuple[bytes, bytes]) -> tuple[bytes, Stat]:
         self.size += ENTRY_BYTES + len(found[0])
         return found[0], Stat.unpack(found[1])
 
@@ -221,14 +195,13 @@ class Look:
         while more and len(names) < NAMES_MAX:
             if names:
                 yield
-                yield from self._load(path)
             after, limit = names[-1] if names else "", min(NAMES_AT_ONCE, NAMES_MAX - len(names))
-            listed = self._node.reader.children(path, after, limit)
-            if listed is None or (names and self.read(path) is None):
+            try:
+                page, stat, more = yield from self.view.children(path, after, limit)
+            except (NoAuthError, NoNodeError):
                 return None
-            page, stat, more = listed
             names += page
-        self.revision = self._node.reader.revision
+        self.revision = self._node.views.revision
         return names, Stat.unpack(stat).num_children
 
     def lock_queue(self, path: str) -> Steps[dict[str, Any] | None]:
@@ -236,8 +209,8 @@ class Look:
         if (listed := (yield from self.names(path))) is None:
             return None
         queue = queue_of(listed[0])
-        yield from self._load(join(path, HOLDER))
-        holder, is_held = self._holder(path), self.exists(join(path, HOLDER))
+        holder = yield from self._holder(path)
+        is_held = self.view.exists(join(path, HOLDER))
         entries = []
         for name in queue[: WAITERS_LISTED_MAX + 1]:
             if child := (yield from self.child(path, name)):
@@ -283,25 +256,18 @@ class Look:
 
     def child(self, path: str, name: str) -> Steps[_Child | None]:
         """A child's name, value and stat, or None if it is missing or unreadable."""
-        below, reader = join(path, name), self._node.reader
-        stored = reader.get(below)
-        if stored is not None and not reader.is_restricted:  # One lookup instead of three.
-            may_read = authorization.allows(below, OPEN, READ, self._who)
-            return (name, *self._counted(stored)) if may_read else None
-        yield from self._load(below)
-        found = self.read(below)
+        found = yield from self.read(join(path, name))
         return found and (name, *found)
 
     def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | None]:
         """Yield the remaining members while the service stays readable, and None for each pause."""
         for name in names:
-            yield from self._load(path)
-            yield from self._load(join(path, name))
-            if self.is_marked(path) and (found := self.read(join(path, name))):
-                yield name, *found
+            child = yield from self.child(path, name)
+            if child and (yield from self._is_marked(path)):
+                yield child
 
-    def _holder(self, path: str) -> dict[str, Any] | None:
-        found = self.read(join(path, HOLDER))
+    def _holder(self, path: str) -> Steps[dict[str, Any] | None]:
+        found = yield from self.read(join(path, HOLDER))
         if found is None:
             return None
         data, stat = found
@@ -348,12 +314,15 @@ async def require_recipe(caller: Caller, path: str, kind: Kind) -> None:
 async def _one(call: Call, kind: Kind) -> web.StreamResponse:
     """Get the recipe at the request's path."""
     path = call.path
+
+    def describe(view: View) -> Steps[tuple[Look, dict[str, Any] | None]]:
+        look = Look(call, view, kind)
+        return look, (yield from look.describe(path))
+
     async with call.caller() as caller:
         await require_recipe(caller, path, kind)
         await call.take_turn()
-        await call.load_acl(path)
-        look = Look(call, caller.conn.identities_here, kind)
-        recipe = await call.run(kind.describe(look, path)) if look.is_marked(path) else None
+        look, recipe = await call.read(caller, describe)
         if recipe is None:
             raise NoNodeError(f"no {kind.noun} exists at {path}")
     await look.add_members(call)

@@ -51,7 +51,6 @@ from coord.revert.revisions import format_spans, parse_spans, read_revisions, sp
 from coord.revert.saved import NOT_EXPORTED, Saved, compare, read_copy
 from coord.revert.surroundings import read_surroundings
 from coord.server.http.api.export_file import EXPORT_BYTES_MAX, EXPORT_FILE, export_slot
-from coord.server.http.backend.deleted import earlier_deletes, start_of_deletes
 from coord.server.http.common.errors import problem, word_of
 from coord.server.http.common.forms import MODES, acl_fields, value_fields
 from coord.server.http.common.json_chunks import Items
@@ -149,6 +148,9 @@ class History:
         body: tuple[Any, ...] = (await self._caller.ask(request)).body
         return body
 
+    def exists(self, path: str) -> bool:
+        return self._call.view(self._caller).exists(path)
+
     def _count(self, path: str, *states: dict[str, Any] | None) -> None:
         size = len(path)
         for state in filter(None, states):
@@ -228,7 +230,7 @@ async def _read_history(call: Call, history: History, wanted: _Wanted) -> Past:
         )
         past = await call.run(add_deleted(past, deleted, path))
         history.check_size(len(past.znodes))
-    if path not in past.znodes and call.node.reader.stat(path) is None:
+    if path not in past.znodes and not history.exists(path):
         raise never_existed(path, past)
     return past
 
@@ -309,7 +311,7 @@ async def _preview(call: Call, wanted: _Wanted) -> web.StreamResponse:
 async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) -> dict[str, Any]:
     past, plan = await _plan(call, caller, wanted)
     if until := wanted.deleted_until:
-        before = await call.run(start_of_deletes(call.node, wanted.path, past.since, until))
+        before = await call.run(call.view(caller).start_of_deletes(wanted.path, past.since, until))
     else:
         before = await revision_before_deletes(History(call, caller).ask, wanted.path, past)
     counts, earlier = plan.totals(), None
@@ -322,14 +324,14 @@ async def _previewed(call: Call, caller: Caller, wanted: _Wanted, limit: int) ->
     return {
         "path": wanted.path,
         "revision": past.since,
-        "floor": call.node.reader.floor,
+        "floor": call.node.views.floor,
         "counts": counts,
         "fingerprint": await call.run(_fingerprint(wanted, plan)),
         "atomic": writes.is_atomic(plan),
         "operations": await call.run(writes.operation_count(plan)),
         "slow_counters": sum(plan.counters.values()) > writes.MANY_COUNTER_STEPS,
         "before_deletes": before or None,
-        "exists": call.node.reader.stat(wanted.path) is not None,
+        "exists": call.view(caller).exists(wanted.path),
         "earlier_deletes": earlier,
         "differing": plan.differing,
         "not_exported": await call.run(loading.count_not_exported(plan)),
@@ -364,11 +366,11 @@ async def _left_deleted(
     They are counted by planning that revert, so the count leaves out what a revert skips, and
     reveals nothing that the caller may not read. It is None if that plan is refused.
     """
-    first = await call.run(earlier_deletes(call.node, wanted.path, past))
+    first = await call.run(call.view(caller).earlier_deletes(wanted.path, past))
     if first is None:
         return None
-    before = first.row.revision - 1
-    found = {"before": before, "wall_ms": first.row.wall_ms, "count": None}
+    before, wall_ms = first[0] - 1, first[1]
+    found = {"before": before, "wall_ms": wall_ms, "count": None}
     further = wanted._replace(revision=before, only_missing=True, skip_counters=True)
     try:
         _, plan = await _plan(call, caller, further)

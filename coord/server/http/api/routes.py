@@ -76,7 +76,7 @@ def add_routes(app: web.Application, services: Services) -> None:
 def _too_old(services: Services) -> CompactedError:
     return CompactedError(
         "that revision is older than the retained history, which starts at revision"
-        f" {services.node.reader.floor}; {FROM_BACKUP}"
+        f" {services.node.views.floor}; {FROM_BACKUP}"
     )
 
 

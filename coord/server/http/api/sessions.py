@@ -36,7 +36,6 @@ from coord.server.http.common.schemas import (
 from coord.server.http.context import rights
 from coord.server.http.context.answers import answer
 from coord.server.http.context.calls import Call, Endpoint
-from coord.store.query.ephemerals import owned_in_steps
 
 if TYPE_CHECKING:
     from coord.node.access import SessionRow
@@ -61,7 +60,7 @@ async def listed(call: Call) -> web.StreamResponse:
     ids = nsmallest(limit + 1, (session for session in table if session > after))
     page = [_open_fields(call, table[session]) for session in ids[:limit]]
     return answer({
-        "revision": call.node.reader.revision,
+        "revision": call.node.views.revision,
         "sessions": page,
         "total": len(table),
         "more": len(ids) > limit,
@@ -140,27 +139,24 @@ def _session_of(call: Call) -> int:
 
 
 async def _open_in_full(call: Call, row: SessionRow) -> dict[str, Any]:
-    paths = await call.run(owned_in_steps(lambda: call.node.reader, row.id))
+    paths = await rights.listed(call, lambda view: view.ephemerals(row.id))
     conn = call.node.gateway.attached.get(row.id)
     return {
         **_open_fields(call, row),
         "attaches": [_attach(*each) for each in row.info.details.attaches],
         "leaders": _leaders_since(call, row.info.details.opened_wall_ms),
-        **await _owned(call, paths, row.ephemerals),
+        "ephemerals": paths,
+        "ephemeral_count": row.ephemerals,
         **await _watched(call, conn),
     }
-
-
-async def _owned(call: Call, paths: list[str], count: int) -> dict[str, Any]:
-    shown = await rights.listed(call, paths[:EPHEMERALS_LISTED_MAX])
-    return {"ephemerals": shown, "ephemeral_count": count}
 
 
 async def _watched(call: Call, conn: Connection | None) -> dict[str, Any]:
     if conn is None:
         return {"watches": None}
     paths = call.node.registry.paths_of(conn)
-    return {"watches": await rights.listed(call, paths[:LISTED_MAX]), "watch_count": len(paths)}
+    shown = await rights.listed(call, lambda view: view.listable(paths[:LISTED_MAX]))
+    return {"watches": shown, "watch_count": len(paths)}
 
 
 def _leaders_since(call: Call, opened_ms: int, ended_ms: int | None = None) -> list[dict[str, Any]]:
@@ -178,6 +174,7 @@ def _attach(revision: int, wall_ms: int, address: str) -> dict[str, Any]:
 
 async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
     reason = found["reason"]
+    owned = found["ephemerals"][:EPHEMERALS_LISTED_MAX]
     return {
         "session": found["session"],
         "address": found["address"],
@@ -198,7 +195,8 @@ async def _ended_in_full(call: Call, found: dict[str, Any]) -> dict[str, Any]:
         },
         "attaches": [_attach(*each) for each in found["attaches"]],
         "leaders": _leaders_since(call, found["opened_wall_ms"], found["ended_wall_ms"]),
-        **await _owned(call, found["ephemerals"], len(found["ephemerals"])),
+        "ephemerals": await rights.listed(call, lambda view: view.listable(owned)),
+        "ephemeral_count": len(found["ephemerals"]),
     }
 
 

@@ -35,7 +35,7 @@ _MARK: Final = re.compile(rb"%b|%b(\d{1,%d})" % (_READ_WRITE_LOCK, _SEMAPHORE, _
 
 
 def _describe(look: Look, path: str) -> Steps[dict[str, Any] | None]:
-    found = look.read(path)
+    found = yield from look.read(path)
     mark = _MARK.fullmatch(found[0]) if found else None
     if mark is None or (listed := (yield from look.names(path))) is None:
         return None

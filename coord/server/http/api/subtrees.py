@@ -7,15 +7,14 @@ clients with the same address and user share that connection and would have to w
 from __future__ import annotations
 
 import re
-from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
 
 from coord.model import requests as rq
-from coord.model.authorization import with_current_grants
 from coord.model.limits import PATH_BYTES_MAX
 from coord.model.types import ReadLevel
+from coord.node.access import search_page
 from coord.protocol.native.search import FOUND_MAX, SCOPES, TEXT_MAX
 from coord.server.http.common.forms import stat_or_none
 from coord.server.http.common.schemas import (
@@ -50,8 +49,7 @@ async def search(call: Call) -> web.StreamResponse:
     }
     async with call.services.long_work, call.caller() as caller:
         await caller.ask(rq.Exists(under, False, int(ReadLevel.STALE)))
-        steps = partial(call.node.search, under, arguments)
-        page = await call.run(with_current_grants(lambda: caller.conn.identities_here, steps))
+        page = await call.read(caller, lambda view: search_page(view, under, arguments))
     return answer({
         "found": [_match(*it) for it in page["found"]],
         "more": page["next"] is not None,
@@ -76,13 +74,12 @@ async def usage(call: Call) -> web.StreamResponse:
     if in_history := _HISTORY_CURSOR.fullmatch(after):
         arguments = dict(zip(_HISTORY_FIELDS, map(int, in_history.groups()), strict=True))
     async with call.services.long_work, call.caller() as caller:
-        steps = partial(call.node.usage, under, arguments)
-        page = await call.run(with_current_grants(lambda: caller.conn.identities_here, steps))
+        page = await call.read(caller, lambda view: view.usage(under, arguments))
     cursor = page["next"] or {}
     following, revisions_left = cursor.get("after"), None
     if "since" in cursor:
         following = ".".join(str(cursor.get(name, 0)) for name in _HISTORY_FIELDS)
-        revisions_left = max(cursor["until"] - max(cursor["since"], call.node.reader.floor), 0)
+        revisions_left = max(cursor["until"] - max(cursor["since"], call.node.views.floor), 0)
     return answer({
         "sizes": [
             {"path": path, "znodes": znodes, "bytes": size, "history_bytes": history}

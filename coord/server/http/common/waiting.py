@@ -28,15 +28,15 @@ _Result = TypeVar("_Result")
 
 async def wait_applied(node: NodeAccess, revision: int) -> None:
     """Wait until this server has applied ``revision``. Raises NotReadyError after APPLIED_S."""
-    if node.reader.revision >= revision:
+    if node.views.revision >= revision:
         return
     try:
         async with asyncio.timeout(APPLIED_S):
-            while node.reader.revision < revision:  # noqa: ASYNC110 - applies set no event
+            while node.views.revision < revision:  # noqa: ASYNC110 - applies set no event
                 await asyncio.sleep(LOOK_S)
     except TimeoutError:
         raise NotReadyError(
-            f"this server is at revision {node.reader.revision}, behind {revision}; try another"
+            f"this server is at revision {node.views.revision}, behind {revision}; try another"
         ) from None
 
 

@@ -20,6 +20,7 @@ from coord.server.http.context.answers import JSON
 
 if TYPE_CHECKING:
     from coord.node.access import NodeAccess
+    from coord.node.view.views import View
     from coord.server.http.backend.local_client import Caller
     from coord.server.http.context.services import Services
 
@@ -110,10 +111,15 @@ class Call:
         """Take all steps, in turns with the server's other work."""
         return await run_steps(self.node.scheduler, steps)
 
-    async def load_acl(self, path: str) -> None:
-        """Make the next check of a znode's ACL quick. Anything may change meanwhile."""
-        for _ in self.node.reader.load_acl(path):
-            await self.take_turn()
+    def view(self, caller: Caller) -> View:
+        """The tree as the caller may see it with its current grants."""
+        return self.node.views.of(caller.conn.identities_here)
+
+    async def read(self, caller: Caller, query: Callable[[View], Steps[_Result]]) -> _Result:
+        """Run a query on the caller's view, and again if its grants have changed meanwhile."""
+        node = self.services.node
+        steps = node.views.read(lambda: caller.conn.identities_here, query)
+        return await run_steps(node.scheduler, steps)
 
     async def _read(self, bytes_max: int = BODY_BYTES_MAX) -> bytes:
         chunks, size = [], 0

@@ -9,6 +9,10 @@ from coord.model.acl import identities_of_address
 from coord.server.http.common.trust import is_proxied
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from coord.model.steps import Steps
+    from coord.node.view.views import ReportView
     from coord.server.http.context.calls import Call
 
 
@@ -25,14 +29,9 @@ def require_backup_access(call: Call) -> None:
     )
 
 
-async def listed(call: Call, paths: list[str]) -> list[str]:
-    """Filter the paths to those that the caller may see. An operator sees all of them."""
-    node = call.node
-    steps = authorization.with_current_grants(
-        lambda: node.settings.operators.session_viewer(_who(call), _address(call)),
-        lambda who: authorization.visible_paths_in_steps(lambda: node.reader, paths, who),
-    )
-    return await call.run(steps)
+async def listed(call: Call, query: Callable[[ReportView], Steps[list[str]]]) -> list[str]:
+    """The paths of a report that the caller may see. An operator sees all of them."""
+    return await call.run(call.node.views.report(lambda: _who(call), _address(call), query))
 
 
 def _who(call: Call) -> authorization.Who:

@@ -20,9 +20,9 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import InvalidAclError
 from coord.model.recipes import CONTENDER, MARKS
+from coord.model.steps import to_end
 from coord.node.access import NodeAccess
 from coord.server.http.api import nodes, recipes
-from coord.server.http.backend import as_of
 from coord.server.http.common import forms, json_chunks, paced_input
 from coord.server.http.common.waiting import CHUNK_BYTES
 from coord.server.http.context import calls
@@ -380,16 +380,37 @@ async def test_a_service_is_not_read_after_its_acl_has_changed(
     assert (found.status, len(found.json.get("members", ()))) == (status, members)
 
 
+@pytest.mark.parametrize("url", ["/v1/services/s", "/v1/services"])
+async def test_a_service_is_read_at_one_revision(api, monkeypatch, url):
+    """Every member changes at each pause, and there are more than a usual step reads."""
+    peer, paths = api.single.client(), [f"/s/{number}" for number in range(300)]
+    _multi(peer, [create("/s", MARKS["group"]), *map(create, paths)])
+    values = itertools.count()
+
+    async def changing(_scheduler):
+        value = b"%d" % next(values)
+        _multi(peer, (put(path, value) for path in paths))
+
+    monkeypatch.setattr("coord.server.http.common.waiting.take_turn", changing)
+    found = await api.get(url)
+
+    members = found.get("services", [found])[0]["members"]
+    assert len(members) == len(paths)
+    assert len({it["value"] for it in members}) == 1
+
+
 async def test_the_past_is_scanned_in_steps_within_one_transaction(api):
     """Its changes were all decoded at once."""
     peer, paths, revision = _directory(api, 900)
     _multi(peer, (rq.Delete(path, -1) for path in paths))
-    past = as_of.Past(api.server.services.node, revision)
+    views = api.single.node.views
+    past = views.past(revision)
 
-    assert past._scan()
-    assert 0 < past.size <= as_of.SCANNED_AT_ONCE
+    next(past.catch_up())
+    assert 0 < past.size < len(paths)
     peer.call(create("/d/new"))
-    assert (await past.children("/d", "", 1_000)).names == [path[3:] for path in paths]
+    names, _, _ = to_end(views.of(()).children_then(past, "/d", "", 1_000))
+    assert names == [path[3:] for path in paths]
 
 
 async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch):

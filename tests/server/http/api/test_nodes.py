@@ -316,7 +316,7 @@ async def test_little_of_the_past_is_kept(api: Api, monkeypatch: pytest.MonkeyPa
         await api.get(f"/v1/nodes/a?revision={revision}")
     assert list(pasts._kept) == revisions[1:3]
 
-    pasts._kept[revisions[1]].used_s -= as_of.KEPT_S
+    pasts._used_s[pasts._kept[revisions[1]]] -= as_of.KEPT_S
     pasts.tick()
     assert list(pasts._kept) == revisions[2:3]
 

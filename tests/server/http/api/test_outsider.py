@@ -20,8 +20,9 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, UnimplementedError
 from coord.model.paths import QUOTA
 from coord.model.recipes import CONTENDER, HOLDER, MARK_PREFIX, MARKS
-from coord.node.admin import search, usage
+from coord.node.admin import search
 from coord.node.gateway.auth.identity import digest_of
+from coord.node.view import usage
 from coord.protocol.native import requests as native_requests
 from coord.protocol.native.client import OP_OF
 from coord.protocol.sniff import FOUR_LETTER_WORDS

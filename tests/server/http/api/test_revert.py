@@ -12,9 +12,9 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.recipes import MARKS
 from coord.model.znode import CreateMode
-from coord.node.admin import subtree_history
 from coord.node.gateway.auth.audit import Audit
 from coord.node.gateway.auth.identity import digest_of
+from coord.node.view import subtree_history
 from coord.revert import writes
 from coord.server.http.api import revert
 from coord.server.http.backend.local_client import Caller

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from coord.model import requests as rq
-from coord.node.admin import usage
+from coord.node.view import usage
 from tests.node.single import create
 from tests.node.stepping import write
 

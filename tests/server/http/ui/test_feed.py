@@ -15,9 +15,11 @@ from coord.model.authorization import scope_identity
 from coord.model.steps import to_end
 from coord.model.znode import Stat
 from coord.node.access import NodeAccess
+from coord.node.view import changes
+from coord.node.view.changes import gather
 from coord.server.http.ui import feed as feeds
 from coord.server.http.ui import feed_stream
-from coord.server.http.ui.feed import Feed, Listener, Token, gather
+from coord.server.http.ui.feed import Feed, Listener, Token
 from tests.node.single import Peer, Single, create
 from tests.polling import until
 from tests.server.http.conftest import House
@@ -188,7 +190,7 @@ async def test_too_much_at_once_is_said_to_be(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Of all that is followed: the page looks at the rows in its sight."""
-    monkeypatch.setattr(feeds, "LOOK_MAX", 3)
+    monkeypatch.setattr(changes, "LOOK_MAX", 3)
     page = Page(feed, "/", "/a")
     page.hear()
     for _ in range(4):
@@ -206,7 +208,7 @@ async def test_of_much_news_of_one_directory_only_the_names_are_told(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A page asks for those in its sight. The others are told as ever."""
-    monkeypatch.setattr(feeds, "ENTRIES_MAX", 2)
+    monkeypatch.setattr(changes, "ENTRIES_MAX", 2)
     page = Page(feed, "/", "/a")
     page.hear()
     for name in "pqr":
@@ -223,7 +225,7 @@ async def test_a_tick_is_split_into_steps(
     feed: Feed, client: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever is written between them is told now or by the next tick, and nothing is lost."""
-    monkeypatch.setattr(feeds, "LOOK_A_STEP", 2)
+    monkeypatch.setattr(changes, "LOOK_A_STEP", 2)
     monkeypatch.setattr(feeds, "PAGES_A_STEP", 1)
     early, leaving = Page(feed, "/a"), Page(feed, "/a")
     for page in (early, leaving):
@@ -263,9 +265,9 @@ async def test_a_snapshot_installed_during_a_tick(
     """The tree that the tick looks at is gone: pages start over, and hear of what follows."""
     monkeypatch.setattr(feeds, "TICK_S", 0.0)
     page = Page(feed, "/a")
-    for number in range(5 * feeds.LOOK_A_STEP):
+    for number in range(5 * changes.LOOK_A_STEP):
         client.call(create(f"/a/{number}"))
-    reader, looked = single.node.reader, feeds.gather_steps
+    reader, looked = single.node.reader, changes.gather_steps
 
     def install(*arguments: Any) -> Any:
         """In the first pause."""
@@ -275,11 +277,11 @@ async def test_a_snapshot_installed_during_a_tick(
         yield
         raise AssertionError("the tick went on")
 
-    monkeypatch.setattr(feeds, "gather_steps", install)
+    monkeypatch.setattr(changes, "gather_steps", install)
     assert len(await reset(page)) == 1
     assert single.node.reader is not reader
 
-    monkeypatch.setattr(feeds, "gather_steps", looked)
+    monkeypatch.setattr(changes, "gather_steps", looked)
     client = single.client()
     client.call(rq.Set("/a/x", b"new", -1))
     while "/a" not in page.dirs():

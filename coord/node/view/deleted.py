@@ -2,85 +2,103 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from coord.model import authorization
 from coord.model.acl import READ, unpack
 from coord.model.errors import NoAuthError
-from coord.model.paths import ROOT, is_inside, name_of, parent_of
+from coord.model.paths import ROOT, SCRATCH, is_inside, name_of, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import Stat
-from coord.revert.names import SCRATCH
+from coord.node.gateway.auth.identity import user_names
 from coord.store.query.backwards import changes_backwards
 
 if TYPE_CHECKING:
-    from coord.node.access import NodeAccess
-    from coord.revert.past import Past
+    from coord.node.view.checks import Checks
     from coord.store.query.backwards import Earlier
-    from coord.store.query.history import JournalReader
 
 BATCH_PAUSE_MS_MAX: Final = 30_000
 """Earlier deletes that are further apart are offered one batch at a time."""
 
 
+class Undone(Protocol):
+    """What a revert undoes, as in ``coord.revert.past.Past``."""
+
+    @property
+    def since(self) -> int: ...
+    @property
+    def first_change(self) -> int: ...
+    @property
+    def znodes(self) -> Mapping[str, Any]: ...
+
+
 def deleted_children(
-    node: NodeAccess, parent: str, skip: int, count: int, who: authorization.Who
-) -> Steps[dict[str, Earlier]]:
-    """By path, the last delete of each of up to ``count`` children, newest first and without the
+    checks: Checks, parent: str, skip: int, count: int
+) -> Steps[list[dict[str, Any]]]:
+    """The last delete of each of up to ``count`` children, newest first and without the
     first ``skip``. Ephemeral znodes cannot be restored and are left out. Raises NoAuthError.
 
     The parent and the child must both be readable, at the time of the delete and under their
     latest ACLs. A user who only passes through the parent to its grants needs the parent's ACL
     but no role, as in a listing.
     """
+    tree, who = checks.tree, checks.who
 
-    def allows_reading(path: str, packed: bytes | None) -> Steps[bool]:
-        yield from node.reader.acl_loader.load(packed or b"")
-        return authorization.acl_allows(path, unpack(packed or b""), READ, who)
-
-    def is_readable(path: str) -> Steps[bool]:
-        yield from node.reader.find_last_acl(path)
-        return (yield from allows_reading(path, node.reader.last_packed_acl(path)))
+    def allows_listing(packed: bytes) -> Steps[bool]:
+        yield from checks.load(packed)
+        return authorization.acl_allows(parent, unpack(packed), READ, who)
 
     if not authorization.leads_to_grant(parent, who):
         authorization.require_role(parent, READ, who)
     # Nothing after this revision matters. Changes during the pauses are left for the next request.
-    stat = node.reader.stat(parent)
-    newest = max(node.reader.last_revision(parent), Stat.unpack(stat).pzxid if stat else 0)
-    was_listable = yield from is_readable(parent)
+    stat = tree.reader.stat(parent)
+    newest = max(tree.reader.last_revision(parent), Stat.unpack(stat).pzxid if stat else 0)
+    was_listable = yield from allows_listing((yield from checks.acl(parent, or_last=True)) or b"")
     if not was_listable:
         raise NoAuthError(f"the ACL of {parent} does not allow reading its history")
-    found: dict[str, Earlier] = {}
+    found: list[dict[str, Any]] = []
     seen: set[str] = set()
-    for change in _changes(node, parent, newest):
+    for change in changes_backwards(checks.journal, parent, newest):
         yield
         if change is None:
             continue
         path, acl = change.path, change.old_acl
         if path == parent:
-            if acl is None and change.previous <= node.reader.floor:
+            if acl is None and change.previous <= tree.reader.floor:
                 break  # History has no earlier znode at this path.
-            was_listable = acl is not None and (yield from allows_reading(path, acl))
+            was_listable = acl is not None and (yield from allows_listing(acl))
         elif (
             was_listable
             and change.is_delete
             and parent_of(path) == parent
             and path not in seen
             and _is_restorable(change)
-            and authorization.role_allows(path, READ, who)
-            and (yield from allows_reading(path, acl))
-            and (yield from is_readable(path))
+            and (yield from checks.allows(path, acl or b""))
+            and (yield from checks.decide(path))
         ):
             seen.add(path)
             if len(seen) > skip:
-                found[path] = change
+                found.append(_deletion(change, exists=tree.reader.stat(path) is not None))
             if len(found) == count:
                 break
     return found
 
 
-def start_of_deletes(node: NodeAccess, root: str, since: int, until: int) -> Steps[int]:
+def _deletion(change: Earlier, *, exists: bool) -> dict[str, Any]:
+    row = change.row
+    return {
+        "path": change.path,
+        "revision": row.revision,
+        "wall_ms": row.wall_ms,
+        "session": row.session,
+        "address": row.address,
+        "who": user_names(row.who or ()),
+        "exists": exists,
+    }
+
+
+def start_of_deletes(checks: Checks, root: str, since: int, until: int) -> Steps[int]:
     """The revision before the recursive deletes that removed ``root`` or its children after
     ``since`` and up to ``until``, or 0 if none of them had begun at ``since``.
 
@@ -88,9 +106,11 @@ def start_of_deletes(node: NodeAccess, root: str, since: int, until: int) -> Ste
     back until its deletes pause. No other write ends the search, even one of the same session,
     because threads and HTTP clients share sessions.
     """
+    if not (yield from checks.decide(root)):
+        return 0
     start = 0
     deleting: dict[int, int] = {}  # The time of each session's earliest delete so far.
-    for change in _changes(node, root, until):
+    for change in changes_backwards(checks.journal, root, until):
         yield
         if change is None or not is_inside(change.path, root):
             continue
@@ -112,19 +132,23 @@ def start_of_deletes(node: NodeAccess, root: str, since: int, until: int) -> Ste
     return start
 
 
-def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | None]:
-    """The start of the latest batch of deletes below ``root`` that a revert to ``past`` leaves out.
+def earlier_deletes(checks: Checks, root: str, past: Undone) -> Steps[tuple[int, int] | None]:
+    """The revision and time at which the latest batch of deletes below ``root`` began, of those
+    that a revert to ``past`` leaves out.
 
     A recursive delete that paused or was restarted cannot be told from unrelated deletes, so the
     user must decide whether to go back further. A run ends at a pause.
     Once it reaches the session that made the first change in ``past``, only that session extends
     it: a client that deletes all the time, such as a queue's consumer, would lead too far back.
     """
-    undone = node.reader.journal().row_at(past.first_change)
+    if not (yield from checks.decide(root)):
+        return None
+    tree = checks.tree
+    undone = tree.reader.journal().row_at(past.first_change)
     deleter = undone.session if undone and undone.session else None
     prefix = root if root == ROOT else f"{root}/"
     first: Earlier | None = None
-    for change in _changes(node, root, past.since):
+    for change in changes_backwards(checks.journal, root, past.since):
         yield
         if change is None:
             continue
@@ -137,19 +161,12 @@ def earlier_deletes(node: NodeAccess, root: str, past: Past) -> Steps[Earlier | 
             continue
         if not row.session:  # The server removed an empty container or an expired znode.
             continue
-        was_recreated = node.reader.stat(path) or (path in past.znodes and past.znodes[path].then)
+        was_recreated = tree.reader.stat(path) or (path in past.znodes and past.znodes[path].then)
         extends_batch = not first or first.row.session != deleter or row.session == deleter
         if extends_batch and not was_recreated:
             first = change
-    return first
+    return (first.row.revision, first.row.wall_ms) if first else None
 
 
 def _is_restorable(change: Earlier) -> bool:
     return not change.is_ephemeral and name_of(change.path) != SCRATCH
-
-
-def _changes(node: NodeAccess, root: str, newest: int) -> Iterator[Earlier | None]:
-    def new_journal() -> JournalReader:
-        return node.reader.journal()  # Installing a snapshot replaces the reader.
-
-    return changes_backwards(new_journal, root, newest)

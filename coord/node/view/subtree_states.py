@@ -6,7 +6,6 @@ not a snapshot: the revert makes each write conditional on the state that was li
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.model import authorization
@@ -19,31 +18,29 @@ from coord.model.znode import STAT_BYTES
 from coord.store.tables.znode_record import STAT_AT, STAT_END, Node, acl_of, type_of
 
 if TYPE_CHECKING:
-    from coord.store.query.reader import TreeReader
+    from coord.node.view.checks import Checks
 
 LISTED_MAX: Final = 200
 PAGE_BYTES: Final = MIB
 
 
-def current_states(
-    reader: Callable[[], TreeReader], root: str, after: str, recursive: bool, who: authorization.Who
-) -> Steps[dict[str, Any]]:
+def current_states(checks: Checks, root: str, after: str, recursive: bool) -> Steps[dict[str, Any]]:
     """A page of the znodes that follow the path ``after``. The first page also has the nearest
     existing ancestor of ``root``. Raises NoAuthError if a persistent znode is not readable."""
-    authorization.require_role(root, READ, who)
+    authorization.require_role(root, READ, checks.who)
     states: dict[str, dict[str, Any]] = {}
     if after:
-        yield from _check_cursor(reader, root, after, who)
+        yield from _check_cursor(checks, root, after)
     elif root != ROOT:
-        parent = yield from _nearest_ancestor(reader, root)
-        if state := (yield from _state(reader, parent, who)):
+        parent = yield from _nearest_ancestor(checks, root)
+        if state := (yield from _state(checks, parent)):
             states[parent] = {**state, "acl": ()}
-    listed, more = reader().records(root, after, LISTED_MAX if recursive else 1)
+    listed, more = checks.tree.reader.records(root, after, LISTED_MAX if recursive else 1)
     size = 0
     for path, record in listed:
         if size >= PAGE_BYTES:
             return {"states": states, "next": after}
-        after, state = path, (yield from _state(reader, path, who))
+        after, state = path, (yield from _state(checks, path))
         if state is None:
             continue
         if not (state["perms"] & READ or Node.of(record).owner):
@@ -54,40 +51,37 @@ def current_states(
     return {"states": states, "next": after if more and recursive else None}
 
 
-def _check_cursor(
-    reader: Callable[[], TreeReader], root: str, after: str, who: authorization.Who
-) -> Steps[None]:
+def _check_cursor(checks: Checks, root: str, after: str) -> Steps[None]:
     """A cursor must not lead into a znode whose children the client may not list."""
     if after != root and not after.startswith(join(root, "")):
         raise BadArgumentsError("after must be in the subtree")
-    path = after if reader().stat(after) else (yield from _nearest_ancestor(reader, after))
+    exists = checks.tree.reader.stat(after) is not None
+    path = after if exists else (yield from _nearest_ancestor(checks, after))
     while len(path) >= len(root):
         yield
-        yield from reader().load_acl(path)
-        record = reader().record(path)
-        if record and not (Node.of(record).owner or authorization.may_read(reader(), path, who)):
+        yield from checks.acl(path)
+        record = checks.tree.reader.record(path)
+        if record and not (Node.of(record).owner or checks.may_read(path)):
             raise NoAuthError(f"an ACL at or below {root} does not allow reading")
         if path == root:
             break
         path = parent_of(path)
 
 
-def _nearest_ancestor(reader: Callable[[], TreeReader], path: str) -> Steps[str]:
+def _nearest_ancestor(checks: Checks, path: str) -> Steps[str]:
     """Searches from the top, so that the work is limited by the depth of the tree."""
     found, end = ROOT, 0
-    while (end := path.find("/", end + 1)) > 0 and reader().stat(path[:end]):
+    while (end := path.find("/", end + 1)) > 0 and checks.tree.reader.stat(path[:end]):
         found = path[:end]
         yield
     return found
 
 
-def _state(
-    reader: Callable[[], TreeReader], path: str, who: authorization.Who
-) -> Steps[dict[str, Any] | None]:
+def _state(checks: Checks, path: str) -> Steps[dict[str, Any] | None]:
     """Of an unreadable znode, this shows only what an attempt to create a child would show."""
     yield
-    yield from reader().load_acl(path)
-    record = reader().record(path)
+    yield from checks.acl(path)
+    record, who = checks.tree.reader.record(path), checks.who
     if record is None:
         return None
     acl, (mode, ttl_ms) = acl_of(record), type_of(record)
@@ -97,7 +91,7 @@ def _state(
     if not granted & READ:
         hidden = {"data": None, "acl": (), "stat": bytes(STAT_BYTES), "ttl_ms": 0}
         return {**hidden, "mode": int(mode) if mode.is_ephemeral else 0, "perms": granted}
-    found = reader().get(path) if Node.of(record).data_length <= DATA_BYTES_MAX else None
+    found = checks.tree.reader.get(path) if Node.of(record).data_length <= DATA_BYTES_MAX else None
     visible: list[Acl] = []
     for part in authorization.visible_parts(path, acl, who, LOADED_AT_ONCE):
         if visible:

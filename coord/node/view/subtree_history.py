@@ -10,7 +10,7 @@ which may return empty pages. The listing ends only when a page's ``next`` is No
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -32,14 +32,15 @@ from coord.model.errors import BadArgumentsError, CompactedError, NoAuthError
 from coord.model.limits import DATA_BYTES_MAX, MIB, REVISION_MAX
 from coord.model.paths import ROOT, parent_of
 from coord.model.znode import children_created
-from coord.node.admin.arguments import integer_in
-from coord.node.admin.revision_times import revision_at
+from coord.node.arguments import integer_in
+from coord.node.view.revision_times import revision_at
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError, forget_rows
 from coord.store.tables import znode_record
 from coord.store.tables.journal_rows import count_changes
 from coord.store.tables.znode_record import Node, acl_of, packed_acl_of
 
 if TYPE_CHECKING:
+    from coord.node.view.checks import Checks
     from coord.store.query.history import JournalReader
     from coord.store.query.reader import TreeReader
     from coord.store.tables.journal_rows import ChangeRow, Row
@@ -72,31 +73,31 @@ delete."""
 
 
 def changed_since_in_steps(
-    reader: Callable[[], TreeReader], root: str, arguments: dict[str, Any], who: authorization.Who
+    checks: Checks, root: str, arguments: dict[str, Any]
 ) -> Generator[None, None, dict[str, Any]]:
     """Like ``changed_since``, but yields to the event loop while decoding the long ACLs that the
     page's first znode needs. If ``root`` was created after the requested revision, its container
     and TTL ancestors are added to the page's ``parents``, because deleting ``root`` could leave
     them empty and let them expire."""
-    loads = 0
+    loads, tree, who = 0, checks.tree, checks.who
     while True:
         try:
-            page = changed_since(reader(), root, arguments, who, can_load=loads < _LOADS_MAX)
+            page = changed_since(tree.reader, root, arguments, who, can_load=loads < _LOADS_MAX)
         except UnloadedAclError as stop:
             packed = stop.args[0]
         else:
             listed = page.get("znodes", ())
             if any(it["path"] == root and it["now"] and not it["then"] for it in listed):
-                page["parents"] |= yield from _expiring_ancestors(reader, root, who)
+                page["parents"] |= yield from _expiring_ancestors(checks, root)
             if page["next"] is None and arguments.get("until"):  # The last of several pages.
-                yield from forget_rows(reader().decoded_rows)
+                yield from forget_rows(tree.reader.decoded_rows)
             return page
         loads += 1
-        yield from reader().acl_loader.load(packed)
+        yield from checks.load(packed)
 
 
 def _expiring_ancestors(
-    reader: Callable[[], TreeReader], path: str, who: authorization.Who
+    checks: Checks, path: str
 ) -> Generator[None, None, dict[str, dict[str, Any]]]:
     """The ancestors of ``path``, from its parent upwards, as long as each is a readable container
     or TTL znode. Their values and long ACLs are left out to keep the reply quick to encode. ``coord
@@ -104,11 +105,11 @@ def _expiring_ancestors(
     found: dict[str, dict[str, Any]] = {}
     for _ in range(ANCESTORS_MAX):
         path = parent_of(path)
-        if _expiring_record(reader(), path):
-            yield from reader().load_acl(path)
-        tree = reader()
+        if _expiring_record(checks.tree.reader, path):
+            yield from checks.acl(path)
+        tree, who = checks.tree.reader, checks.who
         record = _expiring_record(tree, path)  # The znode may have changed while its ACL loaded.
-        if not (record and authorization.may_read(tree, path, who)):
+        if not (record and checks.may_read(path)):
             break
         is_short = Node.of(record).acl_length <= UNPACED_BYTES_MAX
         acl = authorization.visible_acl(tree, path, acl_of(record), who) if is_short else ()

@@ -8,7 +8,6 @@ client has a grant.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
@@ -19,8 +18,9 @@ from coord.model.errors import BadArgumentsError, CompactedError
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES, KIB, REVISION_MAX
 from coord.model.paths import ROOT, is_inside, join, parent_of
 from coord.model.steps import Steps
-from coord.node.admin.arguments import integer_in
-from coord.node.admin.subtree_walk import SubtreeWalk, cursor_of, roots_of
+from coord.node.arguments import integer_in
+from coord.node.view.checks import LOOKUP_WORK, Checks
+from coord.node.view.walk import cursor_of, roots_of, walk_records
 from coord.protocol.native.usage import DEPTH_MAX
 from coord.store.query.history import changes_on_demand
 from coord.store.tables.journal_rows import CHANGE
@@ -28,15 +28,10 @@ from coord.store.tables.schema import CRC_BYTES, HASH_BYTES
 from coord.store.tables.znode_record import BLOB, FLAGS_AT, Node, packed_acl_of
 
 if TYPE_CHECKING:
-    from coord.store.query.reader import TreeReader
     from coord.store.tables.journal_rows import ChangeRow
 
-STEP_WORK: Final = 250
-"""The units of work after which the job yields to the event loop. A znode, a change, an ACL lookup
-and each KiB of a record are one unit each."""
-_DELETED_WORK: Final = 4
-"""The additional work of finding the last ACL of a deleted znode."""
 PAGE_WORK: Final = 10_000
+"""A page ends after this many znodes, or after this much of the view's work on history."""
 PAGE_BYTES: Final = 256 * KIB
 """A page ends once the total length of its paths reaches this."""
 
@@ -44,24 +39,23 @@ Cursor = dict[str, Any]
 """The arguments that select a page."""
 
 
-def usage_page(
-    reader: Callable[[], TreeReader], path: str, arguments: dict[str, Any], who: authorization.Who
-) -> Steps[dict[str, Any]]:
+def usage_page(checks: Checks, path: str, arguments: dict[str, Any]) -> Steps[dict[str, Any]]:
     """Return one page of sizes. Raises BadArgumentsError, NoAuthError."""
     depth = integer_in("depth", arguments.get("depth", 1), 0, DEPTH_MAX)
-    page = _Page(reader, path, depth, who)
-    roots = yield from roots_of(reader, path, who)
+    page = _Page(checks, path, depth)
+    roots = yield from roots_of(checks, path)
     # A client whose grants cover only part of the subtree is always told that the result is
     # partial. Checking whether any znodes were in fact left out would reveal that they exist.
     page.is_partial = roots != [path]
     following: Cursor | None
     if arguments.get("since") is None:
-        start = cursor_of(arguments, path)
+        start = cursor_of(arguments.get("after", ""), path)
         # Continuing from a cursor outside the client's current grants could count znodes twice.
         if start and not any(is_inside(start, it) for it in roots):
             raise BadArgumentsError("the user's roles have changed meanwhile; try again")
-        after = yield from SubtreeWalk(reader, roots, who, STEP_WORK).page(start, page.add_znode)
-        following = {"after": after} if after else {"since": 0, "until": reader().revision}
+        after = yield from walk_records(checks, roots, start, page.add_znode)
+        until = checks.tree.reader.revision
+        following = {"after": after} if after else {"since": 0, "until": until}
     else:
         since, skip, until = (
             integer_in(name, arguments.get(name, 0), 0, REVISION_MAX)
@@ -75,34 +69,33 @@ class _Page:
     """Adds up sizes by path. A znode that is deeper than the requested depth is added to its
     ancestor at that depth."""
 
-    def __init__(
-        self, reader: Callable[[], TreeReader], root: str, depth: int, who: authorization.Who
-    ) -> None:
+    def __init__(self, checks: Checks, root: str, depth: int) -> None:
         self.sizes: dict[str, list[int]] = {}
         """[znodes, bytes, bytes of history] by path."""
         self.is_partial = False
-        self._reader = reader
+        self._checks = checks
+        self._tree = checks.tree
         self._root = root
         self._slashes = join(root, "").count("/") + depth - 1
         """The number of slashes in a path at the depth limit."""
-        self._who = who
-        self._path_bytes = self._work = self._paused_at = 0
+        self._who = checks.who
+        self._path_bytes = self._znodes = 0
         self._readable: dict[str, bool] = {}
         """Cached results of ``_may_read_history``. They may be wrong for revisions after an ACL
         change, so ``add_history`` stops at the revision that was current when it was called."""
 
     def add_znode(self, path: str, record: bytes) -> Steps[bool]:
         """Count one znode, and return whether the page is full."""
-        self._work += 1
+        self._znodes += 1
         packed = packed_acl_of(record)
-        if not packed or (yield from self._allows(path, packed)):
+        if not packed or (yield from self._checks.allows(path, packed)):
             key_bytes = HASH_BYTES + len(path.rpartition("/")[2].encode())
             sizes = self._sizes_of(path)
             sizes[0] += 1
             sizes[1] += key_bytes + len(record) + _blob_bytes(record)
         else:
             self.is_partial = True
-        return self._work >= PAGE_WORK or self._path_bytes >= PAGE_BYTES
+        return self._znodes >= PAGE_WORK or self._path_bytes >= PAGE_BYTES
 
     def add_history(self, since: int, skip: int, until: int) -> Steps[Cursor | None]:
         """Count the history after revision ``since`` and up to ``until``, skipping the first
@@ -110,25 +103,27 @@ class _Page:
         is the last."""
         # Stop at the current revision. A later write could change an ACL, and so make the results
         # that are cached in ``_readable`` wrong.
-        last = min(until, self._reader().revision)
+        last = min(until, self._tree.reader.revision)
         while True:
-            journal = self._reader().journal()
+            journal = self._checks.journal()
             rows = list(islice(journal.rows_after(since, last), JOURNAL_BLOCK_ENTRIES))
             if not rows:
                 return None
             for row in rows:
-                if self._work >= PAGE_WORK:
+                if self._checks.work >= PAGE_WORK:
                     return {"since": since, "until": until}
-                changes = changes_on_demand(lambda: self._reader().journal(), row)
+                changes = changes_on_demand(self._checks.journal, row)
                 with suppress(CompactedError):  # Skip a row that was dropped during a yield.
                     for at, change in enumerate(changes):
                         if self._path_bytes >= PAGE_BYTES:
                             return {"since": row.revision - 1, "skip": at, "until": until}
-                        yield from self._spend(1 + len(change.old or change.new or b"") // KIB)
+                        yield from self._checks.spend(
+                            1 + len(change.old or change.new or b"") // KIB
+                        )
                         if at >= skip or row.revision != since + 1:
                             yield from self._add_change(change, row.revision)
                 since, skip = row.revision, 0
-                yield from self._spend(1)
+                yield from self._checks.spend(1)
 
     def _add_change(self, change: ChangeRow, revision: int) -> Steps[None]:
         path, old, new = change.path, change.old, change.new
@@ -137,9 +132,9 @@ class _Page:
         records = [it for it in (old, new) if it]
         is_allowed = yield from self._may_read_history(path)
         for packed in filter(None, map(packed_acl_of, records)):
-            is_allowed = is_allowed and (yield from self._allows(path, packed))
+            is_allowed = is_allowed and (yield from self._checks.allows(path, packed))
         if not is_allowed:
-            self.is_partial |= revision > self._reader().floor
+            self.is_partial |= revision > self._tree.reader.floor
             return
         size = CHANGE.size + sum(len(it) - CRC_BYTES for it in records)
         # A large value is stored outside its record. Count it as history only in the change that
@@ -157,13 +152,11 @@ class _Page:
         chain: list[str] = []
         while path not in self._readable:
             chain.append(path)
-            yield from self._spend(1 + len(path) // KIB)
-            packed, parent = self._reader().packed_acl(path), parent_of(path)
-            if packed is None:
-                yield from self._spend(_DELETED_WORK)
-                yield from self._reader().find_last_acl(path)
-                packed = self._reader().last_packed_acl(path)
-            if packed is None or (packed and not (yield from self._allows(path, packed))):
+            yield from self._checks.spend(1 + len(path) // KIB)
+            if self._tree.reader.stat(path) is None:
+                yield from self._checks.spend(LOOKUP_WORK)
+            packed, parent = (yield from self._checks.acl(path, or_last=True)), parent_of(path)
+            if packed is None or not authorization.allows(path, unpack(packed), READ, self._who):
                 self._readable[path] = False
             elif path == self._root or not authorization.role_allows(parent, READ, self._who):
                 self._readable[path] = True
@@ -172,13 +165,6 @@ class _Page:
         self._readable.update(dict.fromkeys(chain, self._readable[path]))
         return self._readable[path]
 
-    def _allows(self, path: str, packed: bytes) -> Steps[bool]:
-        """Whether the client's roles and the packed ACL allow reading ``path``. Callers have
-        already checked the roles, so they skip this call if the ACL is open to everyone (packed as
-        b"")."""
-        yield from self._reader().acl_loader.load(packed)
-        return authorization.allows(path, unpack(packed), READ, self._who)
-
     def _sizes_of(self, path: str) -> list[int]:
         if path.count("/") > self._slashes:
             path = "/".join(path.split("/", self._slashes + 1)[:-1]) or ROOT
@@ -186,12 +172,6 @@ class _Page:
             self.sizes[path] = [0, 0, 0]
             self._path_bytes += len(path)
         return self.sizes[path]
-
-    def _spend(self, work: int) -> Steps[None]:
-        self._work += work
-        if self._work - self._paused_at >= STEP_WORK:
-            self._paused_at = self._work
-            yield
 
 
 def _blob_bytes(record: bytes) -> int:

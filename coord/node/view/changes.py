@@ -1,0 +1,201 @@
+"""Reads recent changes once, and tells each of several callers which of them it may see.
+
+The web UI's feed uses this. A directory is a znode whose children a caller follows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from functools import cache, partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model.acl import READ, UNPACED_BYTES_MAX
+from coord.model.authorization import Who, leads_to_grant, role_allows
+from coord.model.errors import CompactedError, LimitError, NoAuthError, NoNodeError
+from coord.model.paths import ROOT, join, parent_of
+from coord.model.steps import Steps, to_end
+from coord.model.znode import Stat
+from coord.node.gateway.auth.confined import ancestor_stat
+from coord.node.view.checks import Checks
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.store.query.reader import TreeReader
+
+LOOK_MAX: Final = 2_000
+"""The most changes that one tick scans, which takes about 10 ms. If there are more, pages are told
+only that anything may have changed."""
+LOOK_A_STEP: Final = 50
+ENTRIES_MAX: Final = 100
+"""If more children of a directory have changed, a message has their names but not their stats."""
+
+Changed = dict[str, dict[str, None]]
+"""Directory → names of its children that changed, in order."""
+
+
+class Directory(NamedTuple):
+    """What a caller may see of a directory's changes. A Stat is None if the znode is gone.
+
+    ``entries`` has the names and packed Stats of changed children, and ``names`` those that are
+    protected or too many. ``is_partial``: the directory is above the caller's grants, so only the
+    children that lead to them are named.
+    """
+
+    path: str
+    stat: bytes | None
+    entries: tuple[tuple[str, bytes | None], ...]
+    names: tuple[str, ...]
+    is_partial: bool = False
+
+
+class Changes:
+    """The znodes that changed in a range of revisions, in their current state."""
+
+    def __init__(self, tree: CurrentTree) -> None:
+        self._tree = tree
+        self._changed: Changed | None = None
+        self._checks = cache(partial(Checks, tree))
+        self._prepared: set[tuple[str, Who]] = set()
+        self._seen: dict[tuple[str, Who], Directory | None] = {}
+        self._revision = 0
+        """The revision at which ``_seen`` is valid."""
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether anything may have changed: the changes are too many, or were not gathered."""
+        return self._changed is None
+
+    def gather(self, since: int, until: int) -> Steps[None]:
+        """Read the changes after ``since`` and up to ``until``. Abandon the steps if a snapshot is
+        installed."""
+        self._changed = yield from gather_steps(self._tree.reader, since, until)
+
+    def gather_at_once(self, since: int | None) -> None:
+        """Read all changes after ``since``, if that is known."""
+        self._changed = None if since is None else gather(self._tree.reader, since)
+
+    def prepare(
+        self, who: Who, directories: Sequence[str], *, is_joining: bool = False
+    ) -> Steps[None]:
+        """Do the slow permission checks in steps, so that ``seen_by`` is quick. With
+        ``is_joining``, so is ``can_replay``, which also checks unchanged directories."""
+        checks = self._checks(who)
+        for path in directories:
+            is_needed = bool(self._changed) if is_joining else self._has(path)
+            if not is_needed or (path, who) in self._prepared:
+                continue
+            self._prepared.add((path, who))
+            names = self._names(path)
+            if (yield from checks.decide(path)) and len(names) <= ENTRIES_MAX:
+                for child in (join(path, it) for it in names):
+                    if len(self._tree.reader.packed_acl(child) or b"") > UNPACED_BYTES_MAX:
+                        yield from checks.decide(child)
+
+    def can_replay(self, who: Who, directories: Sequence[str], since: int) -> bool:
+        """Whether the changes are known, and each directory that the caller may read has kept its
+        ACL after ``since``. Otherwise the names that it held then may have been protected."""
+        if self._changed is None:
+            return False
+        stats = {path: [self._tree.reader.stat(path)] for path in directories}
+        for change in self._tree.reader.summaries_after(since, LOOK_MAX):
+            if change.path in stats:
+                stats[change.path].append(change.old)
+        return not any(
+            len({(it.czxid, it.aversion) for it in map(Stat.unpack, filter(None, seen))}) > 1
+            and self._checks(who).may_read(path)
+            for path, seen in stats.items()
+        )
+
+    def seen_by(self, who: Who, directories: Sequence[str]) -> tuple[Directory, ...]:
+        """Those of the directories that have changes which the caller may see."""
+        if self._revision != self._tree.reader.revision:
+            # Writes are applied between the steps of a tick, and may have changed ACLs.
+            self._revision = self._tree.reader.revision
+            self._seen.clear()
+        changed = [path for path in directories if self._has(path)]
+        for path in changed:
+            if (path, who) not in self._seen:
+                self._seen[path, who] = self._directory(self._checks(who), path)
+        return tuple(filter(None, (self._seen[path, who] for path in changed)))
+
+    def _has(self, path: str) -> bool:
+        return self._changed is None or path in self._changed
+
+    def _names(self, path: str) -> tuple[str, ...]:
+        return tuple((self._changed or {}).get(path, ()))
+
+    def _directory(self, checks: Checks, path: str) -> Directory | None:
+        reader, names, who = self._tree.reader, self._names(path), checks.who
+        if checks.may_read(path):
+            if len(names) > ENTRIES_MAX:
+                return Directory(path, reader.stat(path), (), names)
+            entries, protected = [], []
+            for name in names:
+                stat = reader.stat(child := join(path, name))
+                # The caller's roles cover the child, and no ACL protects a missing znode.
+                if stat is None or not reader.is_restricted or checks.may_read(child):
+                    entries.append((name, stat))
+                else:
+                    protected.append(name)
+            return Directory(path, reader.stat(path), tuple(entries), tuple(protected))
+        try:
+            stat = ancestor_stat(reader, path, who)
+        except (NoAuthError, NoNodeError):
+            return None
+        if stat is None:
+            return None
+        listed = tuple(it for it in names if _is_toward_grant(join(path, it), who))
+        return (
+            Directory(path, stat, (), listed, is_partial=True)
+            if listed or self.is_unknown
+            else None
+        )
+
+
+def _is_toward_grant(path: str, who: Who) -> bool:
+    return role_allows(path, READ, who) or leads_to_grant(path, who)
+
+
+def gather(reader: TreeReader, since: int) -> Changed | None:
+    """What changed after ``since``; None if that is too much or no longer known."""
+    # In a single step, so that the limit on what a step reads applies to the whole.
+    return to_end(gather_steps(reader, since, reader.revision, LOOK_MAX + 1))
+
+
+def gather_steps(
+    reader: TreeReader, since: int, until: int, step: int = 0
+) -> Generator[None, None, Changed | None]:
+    """What changed after ``since`` and up to ``until``, perhaps a little more; None if that is
+    too much or no longer known. ``step``: the changes in one step, by default LOOK_A_STEP.
+
+    A creation or deletion changes the parent too: the parent's row shows how many children it has.
+    """
+    changed: Changed = {}
+    count, step = 0, step or LOOK_A_STEP
+    while since < until:
+        if until - since > LOOK_MAX - count:
+            return None
+        before = count
+        try:
+            for change in reader.summaries_after(since, step, LOOK_MAX):
+                count += 1
+                if count > LOOK_MAX:
+                    return None
+                since = change.revision
+                _add_change(changed, change.path)
+                if change.old is None or not change.exists:
+                    _add_change(changed, parent_of(change.path))
+        except (CompactedError, LimitError):
+            return None
+        if count - before < step:  # Any later rows were read too, and have no changes.
+            since = until
+        yield
+    return changed
+
+
+def _add_change(changed: Changed, path: str) -> None:
+    if path == ROOT:
+        changed.setdefault(ROOT, {})
+    else:
+        parent = parent_of(path)
+        changed.setdefault(parent, {})[path[len(parent) + (parent != ROOT) :]] = None

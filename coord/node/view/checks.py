@@ -1,0 +1,116 @@
+"""Decides what one caller may read, without blocking the event loop on a long ACL.
+
+The tree can change at every ``yield``. A method does not yield after its last look at the tree, so
+its result still holds for a read that follows at once.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from coord.model import authorization
+from coord.model.acl import READ, UNPACED_BYTES_MAX, needs_steps, unpack
+from coord.model.limits import KIB
+from coord.model.steps import Steps
+from coord.model.znode import Stat
+
+if TYPE_CHECKING:
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.store.query.history import JournalReader
+
+STEP_WORK: Final = 250
+"""The work of one step. A znode in a listing, a change and a KiB of data count as 1 each."""
+LOOKUP_WORK: Final = 4
+"""The work of finding a znode by its path."""
+USUAL_ACLS: Final = 8
+"""This many distinct ACLs of up to 1 KiB are checked without yielding, so that a typical recipe is
+read at a single revision."""
+_LOADS_MAX: Final = 3
+"""An ACL that is replaced during so many loads in a row is then decoded in one step. Otherwise a
+client that keeps replacing it could keep a request from ending."""
+
+
+class Checks:
+    """The permission checks and the work budget of one request."""
+
+    def __init__(self, tree: CurrentTree, who: authorization.Who) -> None:
+        self.tree = tree
+        self.who = who
+        self.work = 0
+        self.pause_at = STEP_WORK
+        """The value of ``work`` at which the current step ends."""
+        self._usual: set[bytes] = set()
+        self._decided: dict[str, tuple[object, bool]] = {}
+        """By path, the ``_version`` of an ACL that was slow to check, and the decision."""
+
+    def journal(self) -> JournalReader:
+        """The retained history, valid until the next ``yield``."""
+        return self.tree.reader.journal()
+
+    def spend(self, work: int) -> Steps[None]:
+        """Count work, and yield if that completes a step."""
+        self.work += work
+        if self.work >= self.pause_at:
+            self.pause_at = self.work + STEP_WORK
+            yield
+
+    def load(self, packed: bytes) -> Steps[None]:
+        """Make the next check under a stored ACL quick."""
+        if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
+            self._usual.add(packed)
+        if len(packed) > KIB or packed not in self._usual:
+            yield from self.tree.reader.acl_loader.load(packed)
+
+    def allows(self, path: str, packed: bytes) -> Steps[bool]:
+        """Whether the caller may read a state of the znode that has this stored ACL."""
+        if len(packed) > UNPACED_BYTES_MAX:
+            yield from self.load(packed)
+        return authorization.allows(path, unpack(packed), READ, self.who)
+
+    def acl(self, path: str, *, or_last: bool = False) -> Steps[bytes | None]:
+        """Load and return a znode's stored ACL, or None if there is no such znode. With
+        ``or_last``, a deleted znode has the last ACL that history retains."""
+        loaded, loads = b"", 0
+        while True:
+            packed = self.tree.reader.packed_acl(path)
+            if packed is None and or_last:
+                yield from self.tree.reader.find_last_acl(path)
+                packed = self.tree.reader.last_packed_acl(path)
+            if packed is None or len(packed) <= UNPACED_BYTES_MAX or loads == _LOADS_MAX:
+                return packed
+            if packed == loaded and not needs_steps(packed):
+                return packed
+            loaded, loads = packed, loads + 1
+            yield from self.load(packed)
+
+    def decide(self, path: str) -> Steps[bool]:
+        """``may_read`` in steps. A slow decision is cached for as long as its ACL stays in place,
+        so one later step can check more long ACLs than the server keeps decoded."""
+        if (known := self._known(path)) is not None:
+            return known
+        packed = (yield from self.acl(path, or_last=True)) or b""
+        is_allowed = authorization.allows(path, unpack(packed), READ, self.who)
+        if len(packed) > UNPACED_BYTES_MAX or self.tree.reader.stat(path) is None:
+            self._decided[path] = self._version(path), is_allowed
+        return is_allowed
+
+    def may_read(self, path: str) -> bool:
+        """Whether the caller may read a znode under its ACL, or under its last one if it was
+        deleted. This can be slow unless ``decide`` has preceded it."""
+        if (known := self._known(path)) is not None:
+            return known
+        packed = self.tree.reader.last_packed_acl(path) or b""
+        return authorization.allows(path, unpack(packed), READ, self.who)
+
+    def _known(self, path: str) -> bool | None:
+        decided = self._decided.get(path)
+        return decided[1] if decided and decided[0] == self._version(path) else None
+
+    def _version(self, path: str) -> object:
+        """Identifies the latest ACL by the znode's creation and ACL version, or by its deletion."""
+        reader = self.tree.reader
+        packed = reader.stat(path)
+        if packed is None:
+            return reader, reader.last_revision(path)
+        stat = Stat.unpack(packed)
+        return reader, stat.czxid, stat.aversion

@@ -1,0 +1,215 @@
+"""Reconstructs the tree at a past revision from the current tree and its history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from coord.model.acl import READ
+from coord.model.authorization import require_role
+from coord.model.errors import CompactedError, LimitError, NoAuthError, NoNodeError
+from coord.model.limits import MIB
+from coord.model.paths import name_of, parent_of
+from coord.model.steps import Steps
+from coord.model.znode import Stat, cversion_of
+from coord.store.query.history import node_before, summary_page
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterator
+
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.node.view.checks import Checks
+    from coord.store.query.history import ChangeSummary
+
+PATHS_MAX: Final = 200_000
+"""A revision is refused if more znodes than this have changed since. The same limit applies to all
+cached revisions together, because each znode takes about 300 bytes."""
+SCANNED_AT_ONCE: Final = 500
+"""The changes to scan before yielding to other work, which takes about 3 ms."""
+SCANNED_WORK: Final = 2 * MIB
+"""The same in the units of ``JournalReader.work``."""
+PAGE_CHANGES: Final = 20
+"""Reading a page of history counts as this many changes, even if the page is empty."""
+NAMES_AT_ONCE: Final = 1_000
+SORTED_AT_ONCE: Final = 10_000
+"""The names of deleted children to sort in one step."""
+
+
+class Then(NamedTuple):
+    """A znode's state just before its first change after the requested revision.
+
+    ``changed`` is the revision of that change. ``stat`` is None if the znode did not exist.
+    ``created`` counts the children created between the requested revision and the change.
+    """
+
+    changed: int
+    stat: bytes | None
+    created: int
+
+
+class Past:
+    """The tree at one past revision. It is derived from the current tree, so each read first
+    catches up with the changes that have been applied since the last."""
+
+    def __init__(self, tree: CurrentTree, revision: int) -> None:
+        self.revision = revision
+        self._tree = tree
+        self._caught_up_at = revision
+        self._seen = revision
+        self._rest: Iterator[ChangeSummary] = iter(())
+        """The changes up to ``_seen`` that are not noted yet."""
+        self._journal = tree.reader.journal()
+        """The journal reader of the current time slice."""
+        self._is_trimmed = False
+        """History was trimmed before all of ``_rest`` was read."""
+        self._then: dict[str, Then] = {}
+        self._gone: dict[str, set[str]] = {}
+        """Parent → names of children that existed then and do not exist now."""
+        self._made: dict[str, set[str]] = {}
+        """Parent → names of children that exist now and did not exist then."""
+        self._created: Counter[str] = Counter()
+        """Parent → how many children have been created since, whatever became of them."""
+
+    @property
+    def size(self) -> int:
+        """The number of changed znodes found so far."""
+        return len(self._then)
+
+    def catch_up(self) -> Steps[None]:
+        """Scan the history up to the applied revision. Raises CompactedError, LimitError.
+
+        Several requests can do this at once. Each step continues where any of them has stopped.
+        """
+        while self._caught_up_at != self._tree.reader.revision and self._scan():
+            yield
+        self._caught_up_at = self._tree.reader.revision
+
+    def _scan(self) -> bool:
+        """Scan for one time slice, and return whether changes may remain."""
+        if self._is_trimmed:
+            raise CompactedError(f"history no longer goes back to revision {self.revision}")
+        room, self._journal = SCANNED_AT_ONCE, self._tree.reader.journal()
+        while len(self._then) <= PATHS_MAX:
+            if room <= 0 or self._journal.work >= SCANNED_WORK:
+                return True
+            room -= 1
+            try:
+                change = next(self._rest, None)
+            except CompactedError:
+                self._is_trimmed = True
+                raise
+            if change is not None:
+                self._note(change)
+                continue
+            seen = self._seen
+            if seen == self._tree.reader.revision:
+                return False
+            self._seen, self._rest = summary_page(lambda: self._journal, seen)
+            if self._seen == seen:
+                return False
+            room -= PAGE_CHANGES
+        raise LimitError(
+            f"more than {PATHS_MAX} znodes have changed since revision {self.revision}"
+        )
+
+    def _note(self, change: ChangeSummary) -> None:
+        """Keep the znode's former state, and the change to its parent's children."""
+        if change.path not in self._then:
+            created = self._created[change.path]
+            self._then[change.path] = Then(change.revision, change.old, created)
+        parent, name = parent_of(change.path), name_of(change.path)
+        existed = self._then[change.path].stat is not None
+        below = (self._gone if existed else self._made).setdefault(parent, set())
+        if existed != change.exists:
+            below.add(name)
+        else:
+            below.discard(name)
+        if change.old is None:
+            self._created[parent] += 1
+
+    def _stat(self, path: str) -> bytes | None:
+        """The znode's packed Stat at this revision, or None if it did not exist.
+
+        If children have been created or deleted since, the true ``pzxid`` may be unknown, and this
+        revision is reported instead.
+        """
+        then = self._then.get(path)
+        today = self._tree.reader.stat(path)
+        packed = today if then is None else then.stat
+        if packed is None:
+            return None
+        stat = Stat.unpack(packed)
+        children = Stat.unpack(today).num_children if today is not None else 0
+        children += len(self._gone.get(path, ())) - len(self._made.get(path, ()))
+        created = stat.children_created - (self._created[path] if then is None else then.created)
+        return stat._replace(
+            num_children=children,
+            cversion=cversion_of(created, children),
+            pzxid=min(stat.pzxid, self.revision),
+        ).pack()
+
+    def read(self, checks: Checks, path: str) -> Steps[tuple[bytes, bytes]]:
+        """(data, packed Stat), if its ACL then and today let the caller read it. Raises
+        NoNodeError, NoAuthError, CompactedError, LimitError."""
+        require_role(path, READ, checks.who)
+        yield from self._require_readable(checks, path)
+        if (then := self._then.get(path)) is None:
+            found = self._tree.reader.get(path)
+        else:
+            before = yield from node_before(checks.journal, path, then.changed)
+            was_readable = before is None or (yield from checks.allows(path, before[2]))
+            yield from self._require_readable(checks, path)
+            if then.changed <= self._tree.reader.floor:  # The latest ACL may have been trimmed too.
+                raise CompactedError(f"history no longer goes back to revision {then.changed}")
+            if not was_readable:
+                raise NoAuthError(f"the ACL of {path} did not allow reading at that revision")
+            found = before and before[:2]
+        stat = self._stat(path)
+        if found is None or stat is None:
+            raise NoNodeError(f"znode {path} did not exist at revision {self.revision}")
+        return found[0], stat
+
+    def _require_readable(self, checks: Checks, path: str) -> Steps[None]:
+        """Check the latest ACL, and return caught up."""
+        yield from checks.decide(path)
+        yield from self.catch_up()
+        if not checks.may_read(path):
+            raise NoAuthError(f"the ACL of {path} does not allow reading")
+
+    def children(
+        self, checks: Checks, path: str, after: str, limit: int
+    ) -> Steps[tuple[list[str], bytes, bool]]:
+        """A page of the child names that follow ``after`` in byte order, the znode's packed Stat,
+        and whether more names follow. Raises as ``read`` does."""
+        _, stat = yield from self.read(checks, path)
+        names: list[str] = []
+        while True:
+            yield from self.catch_up()
+            listed = self._tree.reader.children(path, after, NAMES_AT_ONCE)
+            today, more = (listed[0], listed[2]) if listed else ([], False)
+            last = today[-1] if more else None
+            names += yield from self._names_then(path, today, after, last, limit + 1)
+            if len(names) > limit or last is None:
+                return names[:limit], stat, len(names) > limit
+            after = last
+            yield
+
+    def _names_then(
+        self, path: str, today: list[str], after: str, last: str | None, count: int
+    ) -> Generator[None, None, list[str]]:
+        """The first ``count`` former child names that follow ``after``, up to ``last``.
+
+        ``today`` lists the current children in that range. Only the first step reads state that
+        later writes can change.
+        """
+        made, gone = self._made.get(path, set()), list(self._gone.get(path, ()))
+        names = [name for name in today if name not in made]
+        for at in range(0, len(gone) or 1, SORTED_AT_ONCE):
+            if at:
+                yield
+            some = gone[at : at + SORTED_AT_ONCE]
+            names += [it for it in some if it > after and (last is None or it <= last)]
+            names = sorted(names)[:count]
+            if len(names) == count:
+                last = names[-1]
+        return names

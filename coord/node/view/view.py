@@ -1,0 +1,186 @@
+"""The tree as one caller may see it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from coord.model import authorization
+from coord.model.acl import ADMIN, CREATE, DELETE, READ, WRITE, unpack
+from coord.model.errors import NoNodeError
+from coord.model.limits import KIB
+from coord.model.steps import Steps
+from coord.node.gateway.auth.confined import ancestor_page
+from coord.node.gateway.writes.repeats import visible_result
+from coord.node.view import deleted, history, subtree_history, subtree_states, usage, walk
+from coord.node.view.checks import LOOKUP_WORK, Checks
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+    from coord.node.gateway.base.tree import CurrentTree
+    from coord.node.view.past import Past
+
+ONE_REVISION_WORK: Final = 20_000
+"""Enough for every recipe that the HTTP reference promises to show at one revision."""
+_NAMES_PER_WORK: Final = 4
+
+_Result = TypeVar("_Result")
+
+
+class View:
+    """Checks the caller's roles and each znode's ACL before it returns anything about the znode.
+
+    A method that returns ``Steps`` yields while it loads a long ACL, and whenever the view has done
+    a step's worth of work. Work is counted and not timed, so the same request yields at the same
+    points on any machine. Methods raise CoordError where the client port would refuse.
+    """
+
+    def __init__(self, tree: CurrentTree, who: authorization.Who) -> None:
+        self._checks = Checks(tree, who)
+
+    # --- pacing ---------------------------------------------------------------------------------
+
+    @property
+    def work(self) -> int:
+        """The work so far, in the units of ``checks.STEP_WORK``."""
+        return self._checks.work
+
+    def spend(self, work: int) -> Steps[None]:
+        """Count the handler's own work, and yield if that completes a step."""
+        return self._checks.spend(work)
+
+    def at_one_revision(self, steps: Steps[_Result]) -> Steps[_Result]:
+        """Let ``steps`` do ONE_REVISION_WORK before the budget makes it yield."""
+        checks = self._checks
+        usual, checks.pause_at = checks.pause_at, checks.work + ONE_REVISION_WORK
+        try:
+            return (yield from steps)
+        finally:
+            checks.pause_at = usual
+
+    # --- the current tree -----------------------------------------------------------------------
+
+    def exists(self, path: str) -> bool:
+        """Whether the caller's roles cover a znode at this path. No ACL hides that one exists."""
+        checks = self._checks
+        is_covered = authorization.role_allows(path, READ, checks.who)
+        return is_covered and checks.tree.reader.stat(path) is not None
+
+    def get(self, path: str) -> Steps[tuple[bytes, bytes] | None]:
+        """The value and packed Stat, or None if the znode is missing or unreadable."""
+        checks = self._checks
+        yield from checks.spend(LOOKUP_WORK)
+        reader = checks.tree.reader
+        found, revision = reader.get(path), reader.revision
+        if found is None:
+            return None
+        checks.work += len(found[0]) // KIB
+        if not reader.is_restricted:  # The open ACL needs no second lookup.
+            return found if authorization.role_allows(path, READ, checks.who) else None
+        packed = yield from checks.acl(path)
+        if packed is None or not authorization.allows(path, unpack(packed), READ, checks.who):
+            return None
+        return found if checks.tree.reader.revision == revision else checks.tree.reader.get(path)
+
+    def stat(self, path: str) -> Steps[bytes | None]:
+        """The packed Stat, or None if the znode is missing or the caller may not list it."""
+        checks, who = self._checks, self._checks.who
+        yield from checks.spend(LOOKUP_WORK)
+        packed = yield from checks.acl(path)
+        if packed is None or not authorization.acl_allows(path, unpack(packed), READ, who):
+            return None
+        if authorization.role_allows(path, READ, who) or authorization.leads_to_grant(path, who):
+            return checks.tree.reader.stat(path)
+        return None
+
+    def children(self, path: str, after: str, limit: int) -> Steps[tuple[list[str], bytes, bool]]:
+        """A page of child names, the znode's packed Stat, and whether more names follow. Above the
+        caller's grants, only the names that lead to them are listed."""
+        checks, who = self._checks, self._checks.who
+        if not (is_above_grants := authorization.leads_to_grant(path, who)):
+            authorization.require_role(path, READ, who)
+        yield from checks.spend(LOOKUP_WORK)
+        if (packed := (yield from checks.acl(path))) is None:
+            raise NoNodeError(f"znode {path} does not exist")
+        authorization.require_acl(path, unpack(packed), READ, who)
+        reader = checks.tree.reader
+        if is_above_grants:
+            granted = authorization.names_toward_grants(path, who)
+            names, more = ancestor_page(reader.stat, path, granted, after, limit)
+            listed = names, reader.stat(path) or b"", more
+        else:
+            listed = reader.children(path, after, limit) or ([], b"", False)
+        checks.work += len(listed[0]) // _NAMES_PER_WORK
+        return listed
+
+    def walk(
+        self, root: str, after: object, visit: walk.Visit, mark_bytes: Container[int] | None = None
+    ) -> Steps[tuple[str | None, bool]]:
+        """Visit a page of a subtree. See ``walk.walk_stats``."""
+        return walk.walk_stats(self._checks, root, after, visit, mark_bytes)
+
+    def usage(self, root: str, arguments: dict[str, Any]) -> Steps[dict[str, Any]]:
+        """A page of the sizes of a subtree and its history."""
+        return usage.usage_page(self._checks, root, arguments)
+
+    def states(self, root: str, after: str, *, recursive: bool) -> Steps[dict[str, Any]]:
+        """A page of a subtree's znodes with their types and ACLs, for an export or a revert."""
+        return subtree_states.current_states(self._checks, root, after, recursive)
+
+    # --- preparing and reporting writes ---------------------------------------------------------
+
+    def permissions(self, path: str) -> Steps[int]:
+        """The caller's permission bits on a znode. Only roles protect a missing one."""
+        acl, who = unpack((yield from self._checks.acl(path)) or b""), self._checks.who
+        bits = (READ, WRITE, CREATE, DELETE, ADMIN)
+        return sum(it for it in bits if authorization.allows(path, acl, it, who))
+
+    def check_quota_write(self, write: object) -> Steps[None]:
+        """Raise NoAuthError if the write changes a quota that the caller may not change."""
+        yield from authorization.check_quota_write(self._checks.tree.get, write, self._checks.who)
+
+    def deletable(self, root: str, znodes_max: int) -> Steps[list[str]]:
+        """The paths of a subtree that the caller may delete, children before parents."""
+        return walk.deletable(self._checks, root, znodes_max)
+
+    def write_result(self, code: int, body: tuple[Any, ...]) -> tuple[int, tuple[Any, ...]]:
+        """A stored result, without details about znodes that the caller may not read."""
+        return visible_result(self._checks.tree.reader, self._checks.who, code, body)
+
+    # --- history --------------------------------------------------------------------------------
+
+    def get_then(self, past: Past, path: str) -> Steps[tuple[bytes, bytes]]:
+        """The value and packed Stat at a past revision."""
+        return past.read(self._checks, path)
+
+    def children_then(
+        self, past: Past, path: str, after: str, limit: int
+    ) -> Steps[tuple[list[str], bytes, bool]]:
+        """``children`` at a past revision. The caller's roles must cover the znode."""
+        return past.children(self._checks, path, after, limit)
+
+    def history(
+        self, path: str, before: int | None, limit: int, *, with_acls: bool = False
+    ) -> Steps[tuple[list[dict[str, Any]], int]]:
+        """A page of a znode's changes, and the ``before`` of the next page or 0 at the end."""
+        return history.history_page(self._checks, path, before, limit, with_acls=with_acls)
+
+    def history_start(self, path: str, before: int) -> Steps[int]:
+        """A ``before`` that selects the same page of ``history`` without a search."""
+        return history.history_start(self._checks, path, before)
+
+    def changed_since(self, root: str, arguments: dict[str, Any]) -> Steps[dict[str, Any]]:
+        """A page of a subtree's changed znodes, each with its former and its current state."""
+        return subtree_history.changed_since_in_steps(self._checks, root, arguments)
+
+    def deleted_children(self, parent: str, skip: int, count: int) -> Steps[list[dict[str, Any]]]:
+        """The last delete of each of up to ``count`` children, newest first."""
+        return deleted.deleted_children(self._checks, parent, skip, count)
+
+    def start_of_deletes(self, root: str, since: int, until: int) -> Steps[int]:
+        """The revision before the recursive deletes that were in progress at ``since``, or 0."""
+        return deleted.start_of_deletes(self._checks, root, since, until)
+
+    def earlier_deletes(self, root: str, past: deleted.Undone) -> Steps[tuple[int, int] | None]:
+        """The revision and time of the latest batch of deletes that a revert leaves out."""
+        return deleted.earlier_deletes(self._checks, root, past)
