@@ -1,4 +1,4 @@
-"""Only coord.model.authorization makes access decisions."""
+"""Only coord.model.authorization makes access decisions, and handlers cannot avoid it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ RESERVED = {
     "permits": set(),
     "permits_packed": set(),
     # commands.redacted, which hides account records from the log, has the same name.
-    "redacted": {"admin/requests.py"},
+    "redacted": {"admin/requests.py", "view/history.py"},
+    # It returns the superuser for an operator, so only the narrow ``ReportView`` may use it.
+    "session_viewer": {"view/views.py"},
     # These grant the identity, or keep it out of imported ACLs; they decide no access with it.
     "SUPER": {
         "accounts.py",
@@ -56,3 +58,30 @@ def test_nothing_else_evaluates_acls():
     }
 
     assert not offenders, "call coord.model.authorization instead"
+
+
+def _reaches_the_tree(node):
+    """The contract checked-view in .importlinter cannot see attributes."""
+    owner = ast.unparse(node.value)
+    if node.attr in ("_checks", "_tree"):
+        return True
+    if node.attr == "tree":
+        return owner.endswith(("context", "machine"))
+    return node.attr == "reader" or (node.attr == "reads" and owner.endswith("gateway"))
+
+
+def test_handlers_have_no_unchecked_access_to_the_tree():
+    """This covers HTTP, the web UI, four-letter words and admin requests."""
+    sources = [
+        ROOT / "node/access.py",
+        *(ROOT / "node/admin").rglob("*.py"),
+        *(ROOT / "server").rglob("*.py"),
+    ]
+    offenders = [
+        f"{path.relative_to(ROOT)}:{node.lineno}: {ast.unparse(node)}"
+        for path in sources
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Attribute) and _reaches_the_tree(node)
+    ]
+
+    assert not offenders, "use the caller's view, or add a checked query to coord.node.view"
