@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 import coord
 from coord.app import binding, fatal_signals, http_listener, local_socket, logs, wiring
 from coord.app.allocator import use_one_arena
+from coord.app.cluster_replacement import ClusterReplacement
 from coord.app.collector import Collector
 from coord.app.disk_errors import full_disk
 from coord.app.failures import OK, SOFTWARE, exit_code_of
@@ -32,7 +33,6 @@ from coord.app.loop_watchdog import LoopWatchdog
 from coord.app.parts import Parts
 from coord.app.state_log import LinkLog
 from coord.app.supervision import Notifier, parent_has_ended
-from coord.app.takeover import Takeover
 from coord.app.waiting import WaitingResponder
 from coord.model.authorization import FIRST_USER, NO_USERS
 from coord.model.compiled import is_compiled
@@ -244,7 +244,7 @@ class Application:
                 decision = await self._found_or_join(store, transport, peer)
             else:
                 await _listening(transport.listen(peer), config.node.peer, "peer")
-                await self._take_over(transport)
+                await self._replace_former_cluster(transport)
         if self._stop_asked.is_set():
             transport.close()
             store.close(clean=True)
@@ -318,15 +318,15 @@ class Application:
         self._reloading = loop.create_task(self._tls.keep_reloading())
         self._reloading.add_done_callback(on_done)
 
-    async def _take_over(self, transport: PeerTransport) -> None:
+    async def _replace_former_cluster(self, transport: PeerTransport) -> None:
         """If the directory was restored, wait until it may replace its former cluster."""
         former = former_cluster.read(self._config.node.dir)
         if former is None:
             return
-        takeover = Takeover(self._config, former, transport)
-        await takeover.wait(self._stop_asked, self._on_waiting)
+        replacement = ClusterReplacement(self._config, former, transport)
+        await replacement.wait(self._stop_asked, self._on_waiting)
         if not self._stop_asked.is_set():
-            self._tracking_joins = asyncio.create_task(takeover.track_joins())
+            self._tracking_joins = asyncio.create_task(replacement.track_joins())
 
     async def _found_or_join(
         self, store: MemberStore, transport: PeerTransport, peer: socket.socket

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coord.agent.failover import candidate, handover, priority, takeover
+from coord.agent.failover import candidate, handover, predecessor, priority
 from coord.agent.failover.candidate import Candidate
 from coord.agent.failover.election import EXPIRY_GRACE_S, Election, Resource
 from coord.agent.failover.record import Record
@@ -72,7 +72,7 @@ async def join(coord_cluster, monkeypatch):
     """Start a host, and wait until it leads or is in the queue with its priority."""
     monkeypatch.setattr(candidate, "RETRY_S", 0.02)
     monkeypatch.setattr(priority, "POLL_S", 0.02)
-    monkeypatch.setattr(takeover, "CONFIRM_S", 0)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 0)
     async with contextlib.AsyncExitStack() as stack:
 
         async def joined(name, **options):
@@ -154,7 +154,7 @@ async def test_a_kept_resource_does_not_move_after_an_outage(
     join, coord_cluster, monkeypatch, sessions_end
 ):
     """If the sessions have ended, the standby is elected first and has to yield."""
-    monkeypatch.setattr(takeover, "CONFIRM_S", 3_600)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
     options = {"keeps": True, "session_timeout_s": 1, "fence_cmd": "false"}
     holder, standby = await join("holder", **options), await join("standby", **options)
     if sessions_end:
@@ -227,7 +227,7 @@ async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch)
     """The record has the identity of the lower one, which does not know it as its own."""
     # The handover to "high" takes "low" out of the queue for a moment. Only a host that would
     # otherwise fence waits for it to return; any other may rightly lead without yielding.
-    monkeypatch.setattr(takeover, "CONFIRM_S", 3_600)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
     first, low = await join("first"), await join("low", priority=50, keeps=True)
     high = await join("high", priority=150, keeps=True, fence_cmd="false")
     await first.client.set("/vip/active", Record("low", "old-name", "unknown").encode())
@@ -241,14 +241,14 @@ async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch)
 
 async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, monkeypatch):
     """It reaches the cluster, but its stop takes longer than the time to confirm one."""
-    monkeypatch.setattr(takeover, "CONFIRM_S", 3_600)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
     old, new = await join("old"), await join("new", fence_cmd="true")
     old.may_stop.clear()
     coord_cluster.expire(old.client)
     await new.wait("awaiting")
     await _until_listed(new.client, lambda names: any(n.endswith("stopping") for n in names))
-    clock = takeover.now
-    monkeypatch.setattr(takeover, "now", lambda: clock() + 7_200)
+    clock = predecessor.now
+    monkeypatch.setattr(predecessor, "now", lambda: clock() + 7_200)
     await asyncio.sleep(0.5)
     assert not new.starts
 

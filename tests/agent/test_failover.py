@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from coord.agent import elect
 from coord.agent.checks import Check
-from coord.agent.failover import candidate, handover, takeover
+from coord.agent.failover import candidate, handover, predecessor
 from coord.agent.failover.election import Election, Resource
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.jobs.guardian import now
@@ -84,7 +84,7 @@ async def hosts(coord_cluster, tmp_path, monkeypatch):
     """Two hosts. The resource must never have run on both."""
     monkeypatch.setattr(candidate, "RETRY_S", 0.02)
     monkeypatch.setattr(candidate, "RETRY_MAX_S", 0.05)
-    monkeypatch.setattr(takeover, "CONFIRM_S", 0)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 0)
     (tmp_path / "agent").write_text(AGENT)
     (tmp_path / "agent").chmod(0o755)
     async with connect(coord_cluster.hosts) as first, connect(coord_cluster.hosts) as second:

@@ -11,7 +11,7 @@ import pytest
 
 from coord.agent import role
 from coord.agent.checks import Check
-from coord.agent.failover import candidate, handover, takeover
+from coord.agent.failover import candidate, handover, predecessor
 from coord.agent.failover.commands import CommandSettings
 from coord.agent.failover.election import Election
 from coord.agent.failover.session import OPEN_CLIENT
@@ -160,7 +160,7 @@ class Pair:
 async def pair(coord_cluster, tmp_path, monkeypatch):
     """Neither host is running yet."""
     monkeypatch.setattr(candidate, "RETRY_S", 0.02)
-    monkeypatch.setattr(takeover, "RETURN_S", 0)
+    monkeypatch.setattr(predecessor, "RETURN_S", 0)
     async with contextlib.AsyncExitStack() as stack:
         pair = Pair(coord_cluster, tmp_path / "log", stack)
         yield pair
@@ -378,7 +378,7 @@ async def test_a_host_that_stops_before_it_has_a_role_is_demoted(pair):
 
 async def test_a_host_that_starts_and_cannot_take_over_is_demoted(pair, monkeypatch):
     """It won each election at once, and so never saw the other host, which kept its role."""
-    monkeypatch.setattr(takeover, "CONFIRM_S", 0)
+    monkeypatch.setattr(predecessor, "CONFIRM_S", 0)
     a, b = pair.hosts
     await a.start()
     await until(lambda: a.ran)

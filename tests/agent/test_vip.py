@@ -220,7 +220,7 @@ async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_pa
 async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
     """Without the cluster, the holder learns of one by ARP or by a neighbour advertisement."""
     hosts, options = network.hosts[:2], ("--on-outage", "keep", "--failover-time", "5s")
-    constants = {"coord.agent.failover.takeover.RETURN_S": 4}
+    constants = {"coord.agent.failover.predecessor.RETURN_S": 4}
     pairs = await asyncio.gather(
         _pair(hosts, "192.0.2.50/24", tmp_path, *options, constants=constants),
         _pair(hosts, "2001:db8::50/64", tmp_path, *options, constants=constants),

@@ -11,8 +11,8 @@ from coord.agent.checks import Monitor
 from coord.agent.failover import handover, markers, priority, record
 from coord.agent.failover.election import EXPIRY_GRACE_S, Election, Resource, ResourceError
 from coord.agent.failover.outage import Tenure
+from coord.agent.failover.predecessor import Outages, PredecessorCheck
 from coord.agent.failover.record import Record
-from coord.agent.failover.takeover import Outages, Takeover
 from coord.agent.tasks import Metric, Status
 from coord.model import errors
 from coord.model.errors import ConfigError, CoordError
@@ -300,8 +300,10 @@ class Candidate:
             nonlocal successor, has_started
             await asyncio.wait([self._tidying])
             await self._clear()
-            takeover = Takeover(self._client, self._election, self._resource, hold, self._report)
-            successor = await takeover.run(self._own, self._outages.ended_at) or ""
+            check = PredecessorCheck(
+                self._client, self._election, self._resource, hold, self._report
+            )
+            successor = await check.run(self._own, self._outages.ended_at) or ""
             has_started = not successor
 
         async def work() -> None:

@@ -50,7 +50,7 @@ class Outages:
             self._serious_at = now() + remaining_s - self._heartbeat_s + EXPIRY_GRACE_S
 
 
-class Takeover:
+class PredecessorCheck:
     """One attempt to become the host on which the resource may run."""
 
     def __init__(

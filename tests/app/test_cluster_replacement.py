@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coord.app.takeover import conflict
+from coord.app.cluster_replacement import conflict
 from coord.store.datadir.former_cluster import FormerCluster
 
 

@@ -1,4 +1,4 @@
-"""Lets a restored server take over from the cluster that it was restored from.
+"""Lets a restored server replace the cluster that it was restored from.
 
 The server connects to its former peers, so that a peer with an empty data directory joins it
 instead of bootstrapping. On its first start, it serves only after no other cluster has been able to
@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.05
 _RECORD_INTERVAL_S: Final = 1.0
 
-log = logging.getLogger(__name__)
+# JSON logs carry this name, and operators may filter on it. It is the name that releases used.
+log = logging.getLogger("coord.app.takeover")
 
 
 def has_quorum(former: FormerCluster, clusters: Mapping[NodeId, str]) -> bool:
@@ -64,7 +65,7 @@ def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
     )
 
 
-class Takeover:
+class ClusterReplacement:
     """Acts on a directory's ``FormerCluster``. It is the PeerHandler until the node starts."""
 
     def __init__(self, config: Config, former: FormerCluster, transport: PeerTransport) -> None:
