@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from tests.differential.jute import AclEntry, Stat
 from tests.differential.player import Outcome, Play
 from tests.differential.servers import IS_38
 from tests.differential.steps import CONNECTION_STEPS, ROOT, WRITES, Step, contract
 from tests.differential.wire import Event, Handshake, Reply
+from tests.protocol.jute import AclEntry, Stat
 
 Record = dict[str, Any]
 """One step's outcome, comparable."""
@@ -102,8 +102,8 @@ def _stat(stat: Stat, play: Play, ranks: dict[int, int]) -> Record:
     del fields["ctime"], fields["mtime"]
     for name in ("czxid", "mzxid", "pzxid"):
         fields[name] = ranks.get(fields[name], fields[name])
-    if stat.owner:
-        fields["owner"] = play.owners.get(stat.owner, stat.owner)
+    if owner := stat.ephemeral_owner:
+        fields["ephemeral_owner"] = play.owners.get(owner, owner)
     return fields
 
 

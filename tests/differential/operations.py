@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from tests.differential import jute
-from tests.differential.jute import Reader
+from tests.protocol import jute
+from tests.protocol.jute import AclEntry, Reader, Stat
 
 Args = dict[str, Any]
 """The arguments of one operation, by name."""
@@ -29,82 +29,97 @@ def _data(text: str | None) -> bytes:
 
 
 def _path(args: Args) -> bytes:
-    return jute.string(args["path"])
+    return jute.text(args["path"])
 
 
 def _watched(args: Args) -> bytes:
-    return _path(args) + jute.boolean(args.get("watch"))
+    return _path(args) + jute.flag(args.get("watch"))
 
 
 def _create(args: Args) -> bytes:
-    return _path(args) + _data(args["data"]) + jute.acl(args["acl"]) + jute.integer(args["flags"])
+    return _path(args) + _data(args["data"]) + jute.acl(args["acl"]) + jute.i32(args["flags"])
 
 
 def _create_ttl(args: Args) -> bytes:
-    return _create(args) + jute.long(args["ttl"])
+    return _create(args) + jute.i64(args["ttl"])
 
 
 def _versioned(args: Args) -> bytes:
-    return _path(args) + jute.integer(args["version"])
+    return _path(args) + jute.i32(args["version"])
 
 
 def _set_data(args: Args) -> bytes:
-    return _path(args) + _data(args["data"]) + jute.integer(args["version"])
+    return _path(args) + _data(args["data"]) + jute.i32(args["version"])
 
 
 def _set_acl(args: Args) -> bytes:
-    return _path(args) + jute.acl(args["acl"]) + jute.integer(args["version"])
+    return _path(args) + jute.acl(args["acl"]) + jute.i32(args["version"])
 
 
 def _kind(args: Args) -> bytes:
-    return _path(args) + jute.integer(args["kind"])
+    return _path(args) + jute.i32(args["kind"])
 
 
 def _set_watches(args: Args) -> bytes:
     lists = [args.get(kind, []) for kind in ("data", "exist", "child")]
-    return jute.long(args["zxid"]) + b"".join(jute.vector(map(jute.string, it)) for it in lists)
+    return jute.i64(args["zxid"]) + b"".join(map(jute.texts, lists))
 
 
 def _set_watches2(args: Args) -> bytes:
     lists = [args.get(kind, []) for kind in ("persistent", "recursive")]
-    return _set_watches(args) + b"".join(jute.vector(map(jute.string, it)) for it in lists)
+    return _set_watches(args) + b"".join(map(jute.texts, lists))
 
 
 def _auth(args: Args) -> bytes:
-    return jute.integer(0) + jute.string(args["scheme"]) + _data(args["credential"])
+    return jute.i32(0) + jute.text(args["scheme"]) + _data(args["credential"])
 
 
 def _reconfig(args: Args) -> bytes:
     names = ("joining", "leaving", "members")
-    return b"".join(jute.string(args[name]) for name in names) + jute.long(args["version"])
+    return b"".join(jute.text(args[name]) for name in names) + jute.i64(args["version"])
 
 
 def _nothing(_: object) -> None:
     return None
 
 
+def _text(reader: Reader) -> Any:
+    return reader.nullable(reader.text)
+
+
+def _buffer(reader: Reader) -> Any:
+    return reader.nullable(reader.buffer)
+
+
+def _stat(reader: Reader) -> Stat:
+    return Stat(**reader.stat())
+
+
 def _path_and_stat(reader: Reader) -> Any:
-    return [reader.string(), reader.stat()]
+    return [_text(reader), _stat(reader)]
 
 
 def _data_and_stat(reader: Reader) -> Any:
-    return [reader.buffer(), reader.stat()]
+    return [_buffer(reader), _stat(reader)]
 
 
 def _names(reader: Reader) -> Any:
-    return reader.vector(reader.string)
+    return reader.nullable(reader.vector, lambda: _text(reader))
 
 
 def _names_and_stat(reader: Reader) -> Any:
-    return [_names(reader), reader.stat()]
+    return [_names(reader), _stat(reader)]
 
 
 def _acl_and_stat(reader: Reader) -> Any:
-    return [reader.acl(), reader.stat()]
+    def entry() -> AclEntry:
+        return AclEntry(reader.i32(), _text(reader), _text(reader))
+
+    return [reader.nullable(reader.vector, entry), _stat(reader)]
 
 
 def _who(reader: Reader) -> Any:
-    return reader.vector(lambda: [reader.string(), reader.string()])
+    return reader.nullable(reader.vector, lambda: [_text(reader), _text(reader)])
 
 
 def _multi(args: Args) -> bytes:
@@ -117,27 +132,23 @@ def _multi(args: Args) -> bytes:
 
 def multi_header(kind: int, *, done: bool, err: int) -> bytes:
     """What stands before each part of a multi, and at its end."""
-    return jute.integer(kind) + jute.boolean(done) + jute.integer(err)
+    return jute.i32(kind) + jute.flag(done) + jute.i32(err)
 
 
 def _multi_results(reader: Reader) -> Any:
     """[opcode, error in the part's header, result] for each part."""
     results: list[Any] = []
     while True:
-        kind, done, err = reader.integer(), reader.boolean(), reader.integer()
+        kind, done, err = reader.i32(), reader.flag(), reader.i32()
         if done:
             return results
         decode = _PARTS[kind]
         results.append([kind, err, decode(reader)])
 
 
-def _stat(reader: Reader) -> Any:
-    return reader.stat()
-
-
 _PARTS: Final[dict[int, Callable[[Reader], Any]]] = {
-    -1: lambda reader: reader.integer(),
-    1: lambda reader: reader.string(),
+    -1: Reader.i32,
+    1: _text,
     2: _nothing,
     4: _data_and_stat,
     5: _stat,
@@ -147,7 +158,7 @@ _PARTS: Final[dict[int, Callable[[Reader], Any]]] = {
 }
 
 SPECS: Final = {
-    "create": Spec(1, _create, lambda reader: reader.string()),
+    "create": Spec(1, _create, _text),
     "delete": Spec(2, _versioned, _nothing),
     "exists": Spec(3, _watched, _stat),
     "getData": Spec(4, _watched, _data_and_stat),
@@ -155,7 +166,7 @@ SPECS: Final = {
     "getACL": Spec(6, _path, _acl_and_stat),
     "setACL": Spec(7, _set_acl, _stat),
     "getChildren": Spec(8, _watched, _names),
-    "sync": Spec(9, _path, lambda reader: reader.string()),
+    "sync": Spec(9, _path, _text),
     "ping": Spec(11, lambda _: b"", _nothing),
     "getChildren2": Spec(12, _watched, _names_and_stat),
     "check": Spec(13, _versioned, _nothing),
@@ -169,11 +180,11 @@ SPECS: Final = {
     "multiRead": Spec(22, _multi, _multi_results),
     "auth": Spec(100, _auth, _nothing),
     "setWatches": Spec(101, _set_watches, _nothing),
-    "sasl": Spec(102, lambda args: _data(args["token"]), lambda reader: reader.buffer()),
-    "getEphemerals": Spec(103, lambda args: jute.string(args["prefix"]), _names),
-    "getAllChildrenNumber": Spec(104, _path, lambda reader: reader.integer()),
+    "sasl": Spec(102, lambda args: _data(args["token"]), _buffer),
+    "getEphemerals": Spec(103, lambda args: jute.text(args["prefix"]), _names),
+    "getAllChildrenNumber": Spec(104, _path, Reader.i32),
     "setWatches2": Spec(105, _set_watches2, _nothing),
-    "addWatch": Spec(106, lambda a: _path(a) + jute.integer(a["mode"]), lambda r: r.integer()),
+    "addWatch": Spec(106, lambda a: _path(a) + jute.i32(a["mode"]), Reader.i32),
     "whoAmI": Spec(107, lambda _: b"", _who),
     "close": Spec(-11, lambda _: b"", _nothing),
     "unknown": Spec(99, lambda _: b"", _nothing),

@@ -8,11 +8,11 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Final
 
-from tests.differential import jute
 from tests.differential.player import OPEN_ACL, Play, Player, fresh_root
 from tests.differential.sequences import digest
 from tests.differential.steps import ROOT, Step, contract
 from tests.differential.wire import Disconnected, Event, Wire
+from tests.protocol import jute
 
 Address = tuple[str, int]
 
@@ -195,7 +195,7 @@ def null_path_in_multi(address: Address) -> Any:
 def garbled_auth(address: Address) -> Any:
     """The answer's error, None if there is none; then the connection is closed in any case."""
     with Wire(address) as wire:
-        wire.send_frame(jute.integer(-4) + jute.integer(100))
+        wire.send_frame(jute.i32(-4) + jute.i32(100))
         try:
             error = wire.receive("auth").err
         except Disconnected:

@@ -6,9 +6,9 @@ import itertools
 
 import pytest
 
-from tests.differential.jute import Stat
 from tests.differential.servers import IS_38, Coord, ZooKeeper
 from tests.differential.wire import Wire
+from tests.protocol.jute import Stat
 
 pytestmark = [
     pytest.mark.integration,
@@ -43,7 +43,7 @@ def _znode(path, flags=0):
 
 def _comparable(body):
     if isinstance(body, Stat):
-        return {"ephemeral": body.owner != 0}
+        return {"ephemeral": body.ephemeral_owner != 0}
     return [_comparable(each) for each in body] if isinstance(body, list) else body
 
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from tests.differential.jute import AclEntry, Stat
 from tests.differential.normal import normalised, problems
 from tests.differential.player import Outcome, Play
 from tests.differential.sequences import digest
 from tests.differential.steps import Step, contract, dumps, expand, loads
 from tests.differential.table import Table
 from tests.differential.wire import Event, Reply
+from tests.protocol.jute import AclEntry, Stat
 
 ROOT = "/d0000007"
 
@@ -44,10 +44,8 @@ def test_zxids_become_ranks() -> None:
 
 def test_owners_become_sessions() -> None:
     """Whose ephemeral it is stays visible; a stranger's id does, too."""
-    owners = [
-        normalised(play(outcome("exists", 5, stat(5, 5, owner=owner))))[0]["body"]["owner"]
-        for owner in (0, 11, 12, 13)
-    ]
+    plays = [play(outcome("exists", 5, stat(5, 5, owner=owner))) for owner in (0, 11, 12, 13)]
+    owners = [normalised(each)[0]["body"]["ephemeral_owner"] for each in plays]
     assert owners == [0, "s0.0", "s1.0", 13]
 
 

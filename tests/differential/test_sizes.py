@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from coord.model import limits
-from tests.differential.jute import Stat
 from tests.differential.player import OPEN_ACL, fresh_root
 from tests.differential.servers import Coord, ZooKeeper
 from tests.differential.wire import Disconnected, Wire
+from tests.protocol.jute import Stat
 
 pytestmark = [
     pytest.mark.long,
@@ -124,7 +124,8 @@ def _ephemerals(root, count):
 
 def _plain(body):
     if isinstance(body, Stat):
-        return body._replace(czxid=0, mzxid=0, pzxid=0, ctime=0, mtime=0, owner=bool(body.owner))
+        owner = bool(body.ephemeral_owner)
+        return body._replace(czxid=0, mzxid=0, pzxid=0, ctime=0, mtime=0, ephemeral_owner=owner)
     return [_plain(each) for each in body] if isinstance(body, list) else body
 
 

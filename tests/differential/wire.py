@@ -12,8 +12,8 @@ import socket
 import struct
 from typing import Any, Final, NamedTuple, Self
 
-from tests.differential import jute
 from tests.differential.operations import SPECS, XIDS, Args
+from tests.protocol import jute
 
 PATIENCE_S: Final = 15.0
 """How long a reply may take before the test gives up on the server."""
@@ -54,8 +54,8 @@ class Handshake(NamedTuple):
 
 
 def _event(zxid: int, reader: jute.Reader) -> Event:
-    kind, state, path = reader.integer(), reader.integer(), reader.string()
-    assert not reader.rest(), "bytes behind an event"
+    kind, state, path = reader.i32(), reader.i32(), reader.nullable(reader.text)
+    assert not reader.rest, "bytes behind an event"
     return Event(kind, state, path, zxid)
 
 
@@ -85,16 +85,8 @@ class Wire:
         self._xid = 0
         self._socket = socket.create_connection(address, PATIENCE_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        flag = b"" if read_only is None else jute.boolean(read_only)
         try:
-            self.send_frame(
-                jute.integer(0)
-                + jute.long(last_zxid)
-                + jute.integer(timeout_ms)
-                + jute.long(session_id)
-                + jute.buffer(password)
-                + flag
-            )
+            self.send_raw(jute.handshake(session_id, password, timeout_ms, last_zxid, read_only))
             self.handshake = self._shaken(self.receive_frame())
         except Disconnected:
             self.drop()
@@ -109,9 +101,9 @@ class Wire:
     @staticmethod
     def _shaken(frame: bytes) -> Handshake:
         reader = jute.Reader(frame)
-        protocol, timeout_ms = reader.integer(), reader.integer()
-        session_id, password = reader.long(), reader.buffer()
-        rest = reader.rest()
+        protocol, timeout_ms = reader.i32(), reader.i32()
+        session_id, password = reader.i64(), reader.nullable(reader.buffer)
+        rest = reader.rest
         assert len(rest) <= 1, f"{len(rest)} bytes behind the handshake"
         return Handshake(
             protocol, timeout_ms, session_id, password, rest != b"\0" if rest else None
@@ -135,7 +127,7 @@ class Wire:
         """Send a request without waiting; its xid."""
         spec = SPECS[name]
         chosen = self._next_xid(name) if xid is None else xid
-        self.send_frame(jute.integer(chosen) + jute.integer(spec.opcode) + spec.encode(args))
+        self.send_raw(jute.request(chosen, spec.opcode, spec.encode(args)))
         return chosen
 
     def _next_xid(self, name: str) -> int:
@@ -151,18 +143,18 @@ class Wire:
         """
         while True:
             reader = jute.Reader(self.receive_frame())
-            xid, zxid, err = reader.integer(), reader.long(), reader.integer()
+            xid, zxid, err = reader.i32(), reader.i64(), reader.i32()
             if xid == EVENT_XID:
                 self.events.append(_event(zxid, reader))
                 continue
             body = None if err else SPECS[name].decode(reader)
-            return Reply(xid, zxid, err, body, reader.rest())
+            return Reply(xid, zxid, err, body, reader.rest)
 
     def wait_for_event(self) -> Event:
         """The next event, where nothing but events can come. Raises Disconnected."""
         if not self.events:
             reader = jute.Reader(self.receive_frame())
-            xid, zxid, _ = reader.integer(), reader.long(), reader.integer()
+            xid, zxid, _ = reader.i32(), reader.i64(), reader.i32()
             assert xid == EVENT_XID, "a reply to nothing"
             return _event(zxid, reader)
         return self.events.pop(0)
@@ -176,7 +168,7 @@ class Wire:
 
     def send_frame(self, payload: bytes) -> None:
         """Send bytes behind their length."""
-        self.send_raw(jute.integer(len(payload)) + payload)
+        self.send_raw(jute.frame(payload))
 
     def send_raw(self, data: bytes) -> None:
         """Send bytes as they are. Raises Disconnected."""
@@ -208,7 +200,7 @@ class Wire:
         with contextlib.suppress(Disconnected):
             while True:
                 reader = jute.Reader(self.receive_frame())
-                if reader.integer() != EVENT_XID:
+                if reader.i32() != EVENT_XID:
                     return False
         return True
 

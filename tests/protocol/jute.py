@@ -1,19 +1,40 @@
-"""Jute and ZooKeeper's records once more, written for the tests alone: what a client sends is built
-here field by field, what it receives is taken apart again. Imports nothing of ``coord``.
+"""A client's side of jute, ZooKeeper's record encoding, written for the tests.
+
+It must import nothing from ``coord``, so that it cannot repeat a mistake in the product's codec.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 STAT: Final = struct.Struct(">4q3iqiiq")
-STAT_FIELDS: Final = (
-    "czxid", "mzxid", "ctime", "mtime", "version", "cversion", "aversion", "ephemeral_owner",
-    "data_length", "num_children", "pzxid",
-)  # fmt: skip
 OPEN: Final = ((31, "world", "anyone"),)
+
+
+class Stat(NamedTuple):
+    """A znode's Stat, in the order of its encoding."""
+
+    czxid: int
+    mzxid: int
+    ctime: int
+    mtime: int
+    version: int
+    cversion: int
+    aversion: int
+    ephemeral_owner: int
+    data_length: int
+    num_children: int
+    pzxid: int
+
+
+class AclEntry(NamedTuple):
+    """One entry of an ACL."""
+
+    perms: int
+    scheme: str | None
+    id: str | None
 
 
 # --- what a client writes -------------------------------------------------------------------------
@@ -120,9 +141,10 @@ class Reader:
         return self._payload[self._at :]
 
     def take(self, size: int) -> bytes:
-        """The next bytes."""
+        """The next bytes. Raises IndexError if there are too few, or ``size`` is negative."""
         start, self._at = self._at, self._at + size
-        assert start <= self._at <= len(self._payload), f"{size} bytes of {self._payload!r:.200}"
+        if not start <= self._at <= len(self._payload):
+            raise IndexError(f"{size} bytes of {self._payload!r:.200}")
         return self._payload[start : self._at]
 
     def i32(self) -> int:
@@ -149,9 +171,16 @@ class Reader:
         """A vector."""
         return [read() for _ in range(self.i32())]
 
+    def nullable(self, read: Callable[..., Any], *arguments: Any) -> Any:
+        """None if the next buffer, ustring or vector is null, or else ``read(*arguments)``."""
+        if not self._payload.startswith(i32(-1), self._at):
+            return read(*arguments)
+        self.take(4)
+        return None
+
     def stat(self) -> dict[str, int]:
         """A Stat by field."""
-        return dict(zip(STAT_FIELDS, STAT.unpack(self.take(STAT.size)), strict=True))
+        return Stat(*STAT.unpack(self.take(STAT.size)))._asdict()
 
     def acl(self) -> list[tuple[int, str, str]]:
         """A vector of ACLs."""

@@ -11,9 +11,9 @@ import struct
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from tests.differential import jute
 from tests.differential.operations import SPECS
 from tests.differential.wire import NO_PASSWORD
+from tests.protocol import jute
 from tests.sim import zk_words
 from tests.sim.clients import CHECK_MS, HURRY_MS, PORT, RECONNECT_MS_MAX
 from tests.sim.engine.kernel import US_PER_MS
@@ -161,12 +161,12 @@ class ZkClient:
 
     def _hello(self, session: int, password: bytes, *, read_only: bool) -> bytes:
         return (
-            jute.integer(0)
-            + jute.long(self._zxid)
-            + jute.integer(self._timeout_ms)
-            + jute.long(session)
+            jute.i32(0)
+            + jute.i64(self._zxid)
+            + jute.i32(self._timeout_ms)
+            + jute.i64(session)
             + jute.buffer(password)
-            + jute.boolean(read_only)
+            + jute.flag(read_only)
         )
 
     def _later(self) -> None:
@@ -206,9 +206,9 @@ class ZkClient:
         if not self._greeted:
             self._on_handshake(reader)
             return
-        xid, zxid, err = reader.integer(), reader.long(), reader.integer()
+        xid, zxid, err = reader.i32(), reader.i64(), reader.i32()
         if xid == EVENT_XID:
-            kind, _state, path = reader.integer(), reader.integer(), reader.string()
+            kind, _state, path = reader.i32(), reader.i32(), reader.nullable(reader.text)
             self._on_event(Fired(kind, path or "", zxid))
         elif xid == PING_XID:
             self._confirmed(self._ping_us)
@@ -218,8 +218,8 @@ class ZkClient:
             self._on_reply(xid, zxid, err, reader)
 
     def _on_handshake(self, reader: jute.Reader) -> None:
-        _, timeout_ms, session = reader.integer(), reader.integer(), reader.long()
-        password = reader.buffer() or NO_PASSWORD
+        _, timeout_ms, session = reader.i32(), reader.i32(), reader.i64()
+        password = reader.nullable(reader.buffer) or NO_PASSWORD
         self._greeted = True
         if timeout_ms <= 0:
             if self.session in self.history.sessions:
@@ -227,7 +227,7 @@ class ZkClient:
             self._reset_session()
             self.hang_up()
         else:
-            self._welcomed(session, password, timeout_ms, read_only=reader.rest() == b"\1")
+            self._welcomed(session, password, timeout_ms, read_only=reader.rest == b"\1")
 
     def _welcomed(self, session: int, password: bytes, timeout_ms: int, *, read_only: bool) -> None:
         if read_only:
@@ -366,7 +366,7 @@ class ZkClient:
             self._transcript.items.append(asked)
         self._sent[xid] = _Sent(name, op, asked, self._now())
         spec = SPECS[name]
-        self._frame(jute.integer(xid) + jute.integer(spec.opcode) + spec.encode(arguments))
+        self._frame(jute.i32(xid) + jute.i32(spec.opcode) + spec.encode(arguments))
 
     def _frame(self, payload: bytes) -> None:
         assert self._end is not None
@@ -388,4 +388,4 @@ class ZkClient:
         silent_us = now_us - self._wrote_us
         if self._greeted and self._ping_us < 0 and silent_us > self._timeout_ms * US_PER_MS // 3:
             self._ping_us = now_us
-            self._frame(jute.integer(PING_XID) + jute.integer(SPECS["ping"].opcode))
+            self._frame(jute.i32(PING_XID) + jute.i32(SPECS["ping"].opcode))

@@ -10,7 +10,7 @@ from coord.model.null_data import NULL_DATA
 from jepsen_lite.replay.codes import CHECK, CREATE, DELETE, SET, TRANSACTION
 
 if TYPE_CHECKING:
-    from tests.differential.jute import Stat
+    from tests.protocol.jute import Stat
     from tests.sim.programs import Intent
 
 Args = dict[str, Any]
