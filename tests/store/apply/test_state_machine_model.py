@@ -35,7 +35,7 @@ from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import listing_order
 from coord.store.tables.write_behind import WriteBehind
 from tests import strategies
-from tests.store.reference_model import ReferenceModel
+from tests.store.apply.model import OPEN_ACL, StoreModel
 from tests.store.subtree import subtree
 from tests.store.tree_fixtures import (
     MAP_BYTES,
@@ -50,15 +50,8 @@ from tests.store.tree_fixtures import (
 
 PICKS = st.sampled_from((1, 2, 3, 1, 2, 3, 1, 2, 3, 0))
 LAGS = st.sampled_from((0, 0, 0, 1, 2, 9, -3))
-SERVERS = {
-    "": ("0.0.0.0:5",),
-    "server.1=h1:7001:7002:participant;c:1\n": ("c:1",),
-    "server.1=h1:7001:7002:participant;c:1\nserver.2=h2:7002:7003:participant;d:2\n": (
-        "c:1",
-        "d:2",
-    ),
-}
-"""What /zookeeper/config lists, and the client addresses of the members it comes from."""
+CLIENT_ADDRESSES = (("0.0.0.0:5",), ("c:1",), ("c:1", "d:2"))
+"""Those of each membership. With the first, /zookeeper/config lists no servers."""
 LIMITS_TEXTS = (
     b"count=1,bytes=1",
     b"count=-1,bytes=-1=;byteHardLimit=20;countHardLimit=-1",
@@ -88,9 +81,8 @@ class TreeAgainstModel(RuleBasedStateMachine):
         self.env = WriteBehind(self.engine)
         self.machine = StateMachine(self.env, LIMITS)
         self.reader = TreeReader(self.env)
-        self.model = ReferenceModel(
-            LIMITS.history_entries, LIMITS.results_after_end_ms, LIMITS.writes_in_flight
-        )
+        self.model = StoreModel(LIMITS)
+        self.tree = self.model.tree
         self.log: list[Entry] = []
         self.told: list[tuple[Any, ...]] = []
         self.expected: list[tuple[Any, ...]] = []
@@ -117,13 +109,13 @@ class TreeAgainstModel(RuleBasedStateMachine):
         """The leader stamps a command; the model applies it at once."""
         payload = STAMP.pack(1_000_000 + self.now_ms, self.now_ms) + command
         self.log.append((EntryKind.NORMAL, payload))
-        self.expected.append(self.model.apply(payload))
+        self.expected.append(self.model.append(EntryKind.NORMAL, payload))
 
     def session(self, pick: int) -> tuple[int, int, int, int]:
         """(id, generation, next seq, acked) of an open session; of an ended one for pick 0."""
         among = sorted(self.model.sessions)[-3:] if pick else []
         session = (among or self.opened)[pick % len(among or self.opened)]
-        row = self.model.sessions.get(session) or self.model.ended.get(session)
+        row = self.model.sessions.get(session) or self.model.retained.get(session, (None,))[0]
         if row is None:
             return session, 1, 1, 0
         return session, row.generation, row.last_seq + 1, row.last_seq
@@ -178,13 +170,12 @@ class TreeAgainstModel(RuleBasedStateMachine):
 
     def made_current(self, operation: Any) -> Any:
         """The operation with CURRENT replaced by what the node has before the transaction."""
-        node = self.model.nodes.get(operation.path)
+        node = self.tree.nodes.get(operation.path)
         if isinstance(operation, requests.Guard) and operation.token == strategies.CURRENT:
             return operation._replace(token=0 if node is None else node.mzxid)
         if not isinstance(operation, requests.Compare) or operation.operand != strategies.CURRENT:
             return operation
-        values = {} if node is None else {**vars(node), "children": len(node.children)}
-        return operation._replace(operand=values.get(operation.field, 0))
+        return operation._replace(operand=getattr(node, operation.field, 0))
 
     @rule(
         pick=PICKS,
@@ -229,9 +220,10 @@ class TreeAgainstModel(RuleBasedStateMachine):
     @rule(pick=st.integers(0, 3), stale=st.sampled_from((False, False, True)))
     def reap(self, pick: int, stale: bool) -> None:
         """The leader proposes to reap a node: one that may not be reaped, or as it was earlier."""
-        special = sorted(p for p, n in self.model.nodes.items() if n.container or n.ttl_ms)
+        lifetimes = self.tree.lifetimes.items()
+        special = sorted(path for path, (container, ttl_ms, _) in lifetimes if container or ttl_ms)
         path = ([*special, "/a", "/none"] * 2)[pick]
-        node = self.model.nodes.get(path)
+        node = self.tree.nodes.get(path)
         mzxid, pzxid = (1, 1) if node is None else (node.mzxid, node.pzxid)
         self.append(commands.reap_node(path, mzxid - stale, pzxid))
 
@@ -240,7 +232,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         """Entries that are no commands: brings ends of blocks and folds near."""
         for _ in range(count):
             self.log.append((EntryKind.NOOP, b""))
-            self.model.skip()
+            self.model.append(EntryKind.NOOP, b"")
 
     @rule(
         pick=PICKS,
@@ -254,7 +246,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         for name in (*root.split("/")[1:], "zookeeper_limits", "zookeeper_stats"):
             path = f"{quota_path}/{name}"
             text = {"zookeeper_limits": limits, "zookeeper_stats": stats}.get(name, b"")
-            if path not in self.model.nodes:
+            if path not in self.tree.nodes:
                 operations.append(requests.Create(path, text, OPEN, 0, 0))
             elif text:
                 operations.append(requests.Set(path, text, -1))
@@ -266,23 +258,23 @@ class TreeAgainstModel(RuleBasedStateMachine):
     @rule(pick=PICKS, index=st.integers(0, 9))
     def unlimit(self, pick: int, index: int) -> None:
         """A limits or stats node is deleted."""
-        kept = sorted(p for p in self.model.nodes if "/zookeeper_" in p)
+        kept = sorted(p for p in self.tree.nodes if "/zookeeper_" in p)
         if kept:
             session, generation, seq, acked = self.session(pick)
             request = requests.Delete(kept[index % len(kept)], -1)
             self.append(commands.encode_write(request, session, generation, seq, acked, None))
 
-    @rule(servers=st.sampled_from(tuple(SERVERS)))
-    def change_members(self, servers: str) -> None:
+    @rule(clients=st.sampled_from(CLIENT_ADDRESSES))
+    def change_members(self, clients: tuple[str, ...]) -> None:
         """The membership changes."""
         members = Membership(
             tuple(
                 Member(NodeId(n), Incarnation(n), peer=f"h{n}:{7000 + n}", client=client)
-                for n, client in enumerate(SERVERS[servers], 1)
+                for n, client in enumerate(clients, 1)
             )
         )
         self.log.append((EntryKind.CONFIG, members.encode()))
-        self.model.configure(f"{len(self.log):x}", servers)
+        self.model.append(*self.log[-1])
 
     # -- applying it ------------------------------------------------------------------------------
 
@@ -349,39 +341,35 @@ class TreeAgainstModel(RuleBasedStateMachine):
     def outcomes_agree(self) -> None:
         """Results and changes are those of the model, as far as they have been applied."""
         fresh = self.told[self.checked :]
-        expected = self.expected[self.checked : len(self.told)]
-        assert fresh == [
-            (*one[:5], one[5] if not one[4] or one[4] == TransactionError.code else ())
-            for one in expected
-        ]
+        assert fresh == self.expected[self.checked : len(self.told)]
         count = len(self.changes)
         assert self.changes[self.compared :] == [
-            change for change, *_ in self.model.changes[self.compared : count]
+            change for change, *_ in self.tree.history[self.compared : count]
         ]
-        assert all(change.revision > self.applied for change, *_ in self.model.changes[count:])
+        assert all(change.revision > self.applied for change, *_ in self.tree.history[count:])
         self.checked, self.compared = len(self.told), count
 
     @precondition(lambda self: self.applied == len(self.log))
     @invariant()
     def states_agree(self) -> None:
         """Tree, sessions, history and floor are those of the model; the digest is exact."""
-        model, reader = self.model, self.reader
+        tree, reader = self.tree, self.reader
         listed = subtree(reader, "/")
         assert {path: (data, stat) for path, data, stat in listed} == {
-            path: (node.data, node.stat()) for path, node in model.nodes.items()
+            path: (node.data, node.stat()) for path, node in tree.nodes.items()
         }
         for path, data, _ in listed:
-            assert (data is NULL_DATA) is (model.nodes[path].data is NULL_DATA)
-        for path, node in model.nodes.items():
+            assert (data is NULL_DATA) is (tree.nodes[path].data is NULL_DATA)
+        for path, node in tree.nodes.items():
             found = reader.children(path)
-            assert found == (sorted(node.children, key=listing_order), node.stat(), False)
+            assert found == (sorted(node.names, key=listing_order), node.stat(), False)
             acl = reader.acl(path)
             assert acl is not None
-            assert tuple(map(tuple, acl[0])) == node.acl
+            assert tuple(map(tuple, acl[0])) == (node.acl or OPEN_ACL)
         self.compare_sessions()
         waiting = {path for path, _, _ in reader.reapable(self.now_ms, 1_000)}
-        assert waiting == model.reapable(self.now_ms)
-        assert reader.floor == model.floor
+        assert waiting == tree.reapable(self.now_ms)
+        assert reader.floor == self.model.floor
         check_structure(self.engine.inner)
         self.compare_history()
         with self.env.read() as txn:
@@ -396,34 +384,34 @@ class TreeAgainstModel(RuleBasedStateMachine):
             row = table.get(session)
             assert row is not None
             owned = self.reader.owners(session)
-            assert owned == model.owned(session)
+            assert owned == sorted(self.tree.owned[session])
             assert (row.generation, row.last_seq, row.acked, row.timeout_ms, row.address) == (
                 expected.generation,
                 expected.last_seq,
                 expected.acked,
                 expected.timeout_ms,
-                expected.address,
+                model.addresses[session],
             )
             assert row.ephemerals == len(owned)
             for seq in range(1, expected.last_seq + 1):
                 kept, result = table.results_of(session, seq), expected.results.get(seq)
-                assert (kept and kept[:2]) == (result and result[:2])
+                assert (kept and kept[:2]) == (result and (result[1], result[0]))
         for session in set(self.opened) - set(model.sessions):
             ended = self.machine.ended_session(session)
-            assert (ended is None) == (session not in model.ended)
+            assert (ended is None) == (session not in model.retained)
             if ended is not None:
-                kept_row = model.ended[session]
-                assert ended["ended_revision"] == kept_row.ended_revision
+                kept_row, _ = model.retained[session]
+                assert ended["ended_revision"] == model.ended[session]
                 assert ended["last_seq"] == kept_row.last_seq
                 results = ended["results"]
                 assert [results.decode(at)[0] for at in range(len(results))] == [
-                    result[0] for _, result in sorted(kept_row.results.items())
+                    code for _, (_, code, _) in sorted(kept_row.results.items())
                 ]
 
     def compare_history(self) -> None:
         """Resumed changes and each path's history are those of the model above the floor."""
         floor = self.reader.floor
-        kept = [row for row in self.model.changes if row[0].revision > floor]
+        kept = [row for row in self.tree.history if row[0].revision > floor]
         assert list(self.reader.changes_after(floor)) == [change for change, *_ in kept]
         by_path = defaultdict(list)
         for change, session, data in reversed(kept):
