@@ -156,7 +156,6 @@ def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRu
 @pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.timeout(120)
-@pytest.mark.xdist_group("jepsen")
 @forks
 def test_real_clusters_side_by_side(tmp_path: Path) -> None:
     """Their ports and directories are their own: all start, none sees another's data."""

@@ -23,12 +23,7 @@ from jepsen_lite.workloads import WORKLOADS
 from jepsen_lite.workloads.recipes import RecipeWorkload
 from tests.jepsen_lite.recipe_bugs import BUGS
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.integration,
-    pytest.mark.timeout(120),
-    pytest.mark.xdist_group("jepsen"),  # two runs at once would look for ports at the same place
-]
+pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
 
 BRIEF = {"workers": 4, "time_s": 2.0}
 """With so few workers no client crashes, so the run does not wait for a session to expire."""
