@@ -4,7 +4,8 @@
 #   make demo             a web site behind HAProxy that survives failures (PORT=2181 WEB_PORT=8000)
 #   make check            formatting, lint, types, import contracts and unit tests
 #   make test             the main test suite; lists what it skipped and why
-#   make test-all         make test, then test-long, crash, damage, zk-differential and jepsen-ci
+#   make test-all         make test, then test-long, test-releases, crash, damage, jepsen-ci and
+#                         zk-differential
 #   make lint types       static checks only; make format applies automatic fixes
 #   make docs             the documentation site, in build/site
 #   make system-deps      install the system packages that the tests need (Debian, as root)
@@ -16,7 +17,9 @@
 # Long tests:
 #
 #   make test-long        simulation sweeps, upgrades, the browser, other languages' clients and
-#                         slow cluster tests
+#                         slow cluster tests. SLOWEST=20 lists the slowest, as it does for make test
+#   make test-releases    the upgrades and rollbacks that test-long leaves out: those of the
+#                         releases between the oldest and the newest
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
 #   make test-newest      the unit tests on conda-forge's newest Python; needs micromamba and gcc
 #   make sim              SCHEDULES=8000 new simulated schedules, line coverage and planted bugs;
@@ -65,6 +68,7 @@ PORT ?= 2181
 WEB_PORT ?= 8000
 DIR ?= .coord
 WORKERS ?= 2
+SLOWEST ?=
 SEED ?=
 PLAN ?=
 SCHEDULES ?= 8000
@@ -85,7 +89,8 @@ unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-lowest test-newest test-all check lint types format fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-releases test-lowest newest-venv test-newest test-all \
+	check lint types format fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
@@ -152,19 +157,22 @@ demo: $(VENV)/.has-agent
 	@PATH="$(abspath $(BIN)):$$PATH" PORT=$(PORT) WEB_PORT=$(WEB_PORT) exec examples/ha-web/run.sh
 
 # One worker runs a whole file, so that its cluster or other module fixtures are set up once.
-PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile
+PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile $(if $(SLOWEST),--durations $(SLOWEST))
 UNIT := not integration and not slow and not simulation and not fuzz and not long
 
 # Many of these tests wait for server processes, so two cores can serve a third worker.
-test test-long test-compiled: WORKERS = 3
+test test-long test-releases test-compiled: WORKERS = 3
 
 test: $(VENV)/.has-test $(KERBEROS)
 	@$(PYTEST) -m 'not long'
 
 test-long: $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
-	@$(PYTEST) --dist loadgroup -m long
+	@$(PYTEST) --dist loadgroup -m 'long and not intermediate_release'
 
-test-all: test test-long crash damage jepsen-ci
+test-releases: $(VENV)/.has-test
+	@$(PYTEST) --dist loadgroup -m intermediate_release
+
+test-all: test test-long test-releases crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
 
 COMPILED_SUITES := $(addprefix tests/,app behaviour migrate model node protocol raft server session \
@@ -193,13 +201,15 @@ NEWEST := build/newest
 ON_NEWEST := --no-print-directory PYTHON=$(NEWEST)/python/bin/python VENV=$(NEWEST)/venv
 
 # No version is named, so each release of Python is tested as soon as conda-forge has it.
-test-newest:
+newest-venv:
 	@rm -rf $(NEWEST)
 	@micromamba create -q -y -p $(CURDIR)/$(NEWEST)/python --override-channels -c conda-forge python
 	@$(NEWEST)/python/bin/python --version
 	@$(MAKE) $(ON_NEWEST) $(NEWEST)/venv/.has-test || { echo "the dependencies do not install on \
 	$$($(NEWEST)/python/bin/python --version). If a pinned package does not support it, \
 	raise its version in constraints.txt" >&2; exit 1; }
+
+test-newest: newest-venv
 	@$(MAKE) $(ON_NEWEST) fast-test
 
 compile: $(VENV)/.has-compiler

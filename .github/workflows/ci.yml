@@ -13,6 +13,10 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [main, long, builds]
     # The tests need root and Debian 12's packages. They mount file systems and create network
     # namespaces (--privileged), and expect orphaned processes to be reaped (--init).
     container:
@@ -28,4 +32,4 @@ jobs:
           init-shell: none
       # The checkout belongs to the runner's user, so git would refuse to read it as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}

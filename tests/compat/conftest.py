@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.compat.releases import MissingCommitError, check_out, releases
+from tests.compat.releases import MissingCommitError, check_out, parameter, releases
 
 pytest.register_assert_rewrite(
     "tests.compat.contents", "tests.compat.contents_level_2", "tests.compat.contents_level_3"
@@ -19,7 +19,7 @@ def _patient_wire(monkeypatch):
     monkeypatch.setattr("tests.differential.wire.PATIENCE_S", 120.0)
 
 
-@pytest.fixture(scope="session", params=releases(), ids=lambda each: each.name)
+@pytest.fixture(scope="session", params=[parameter(each) for each in releases()])
 def release(request):
     """The recorded files of a release."""
     return request.param

@@ -112,14 +112,31 @@ FIRST_RELEASE = Release(PINNED / "0.1.0")
 
 
 def releases():
-    """Every pinned release."""
-    found = [Release(path.parent) for path in sorted(PINNED.glob("*/commit"))]
+    """Every pinned release, oldest first."""
+    found = [Release(path.parent) for path in PINNED.glob("*/commit")]
     assert found, f"no release is pinned in {PINNED}"
-    return found
+    return sorted(found, key=lambda each: [int(part) for part in each.name.split(".")])
+
+
+def parameter(release, *marks):
+    """A value for the ``release`` fixture. One worker runs a release's tests, so that its source is
+    extracted and compiled to bytecode once."""
+    group = pytest.mark.xdist_group(f"compat-{release.name}")
+    return pytest.param(release, id=release.name, marks=[group, *marks])
 
 
 def for_releases(condition):
     """A mark that runs a test only for the releases that meet ``condition``."""
     chosen = [each for each in releases() if condition(each)]
     assert chosen
-    return pytest.mark.parametrize("release", chosen, ids=lambda each: each.name, indirect=True)
+    return pytest.mark.parametrize("release", [parameter(each) for each in chosen], indirect=True)
+
+
+def for_upgrades(condition=lambda _release: True):
+    """Like ``for_releases``, but CI runs the test only for the oldest and the newest release that
+    meet ``condition``. ``make test-releases`` runs it for the others."""
+    chosen = [each for each in releases() if condition(each)]
+    assert chosen
+    marks = dict.fromkeys(chosen[1:-1], (pytest.mark.intermediate_release,))
+    parameters = [parameter(each, *marks.get(each, ())) for each in chosen]
+    return pytest.mark.parametrize("release", parameters, indirect=True)

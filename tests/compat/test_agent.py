@@ -23,7 +23,6 @@ from tests.polling import until
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.long,
-    pytest.mark.xdist_group("compat"),
     for_releases(lambda release: release.name != "0.1.0"),
 ]
 FILES = {

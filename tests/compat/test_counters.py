@@ -12,7 +12,7 @@ from tests.compat.servers import HOLD, Server
 from tests.integration.processes import initial_members
 from tests.migrate.files import node, snapshot
 
-pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 
 async def _numbers(client, parent):

@@ -11,7 +11,7 @@ from tests.compat.releases import CURRENT, for_releases
 from tests.compat.servers import HOLD, Server
 from tests.integration.processes import initial_members
 
-pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 
 @pytest.mark.parametrize("ending", ["stopped", "killed"])

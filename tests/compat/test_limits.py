@@ -19,7 +19,7 @@ from tests.compat.releases import CURRENT
 from tests.compat.servers import LARGE_REQUESTS, Server
 from tests.differential.wire import Wire
 
-pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat-limits")]
 KIB, MIB = 1024, 1024 * 1024
 
 

@@ -19,7 +19,7 @@ from tests.compat import contender
 from tests.compat.releases import CURRENT, HERE, for_releases
 from tests.compat.servers import Server
 
-pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("compat")]
+pytestmark = pytest.mark.integration
 
 
 @pytest.mark.long

@@ -12,11 +12,11 @@ from coord.model.features import FEATURE_LEVEL
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
-from tests.compat.releases import CURRENT, check_out, for_releases, releases
+from tests.compat.releases import CURRENT, check_out, for_releases, for_upgrades, releases
 from tests.compat.servers import Server
 from tests.polling import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 LONG_NAME = "/" + "n" * 1_000
 
 
@@ -63,6 +63,7 @@ async def roll_back(server, release, source):
     await assert_written(server)
 
 
+@for_upgrades()
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("end", [Server.stop, Server.kill, reboot])
 async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path):
@@ -81,6 +82,7 @@ async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path
         await roll_back(server, release, released_source)
 
 
+@for_upgrades()
 @pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
 async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_path):
     """A restored or imported directory has its level in the first snapshot, and not in the log."""
@@ -124,7 +126,7 @@ async def test_data_that_0_3_left_after_a_crash(release, released_source, is_mis
         await roll_back(server, release, released_source)
 
 
-@for_releases(lambda release: release.feature_level < FEATURE_LEVEL)
+@for_upgrades(lambda release: release.feature_level < FEATURE_LEVEL)
 async def test_rollback_of_followers(release, released_source, tmp_path):
     """One server cannot replay its log without a leader. The others refuse it, and ``coord status``
     says why. A majority of old servers can, and stops at the barrier."""

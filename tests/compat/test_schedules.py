@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord_client import errors, sync
-from tests.compat.releases import CURRENT
+from tests.compat.releases import CURRENT, parameter
 from tests.polling import HANG_AFTER_S, wait_until
 
 COMMITS = {"0.4.0": "c2108e20", "0.5.0": "844f2c94"}
@@ -20,11 +20,9 @@ COMMITS = {"0.4.0": "c2108e20", "0.5.0": "844f2c94"}
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.long,
-    pytest.mark.xdist_group("compat"),
     pytest.mark.parametrize(
         "release",
-        [SimpleNamespace(name=name, commit=commit) for name, commit in COMMITS.items()],
-        ids=COMMITS,
+        [parameter(SimpleNamespace(name=name, commit=commit)) for name, commit in COMMITS.items()],
         indirect=True,
     ),
 ]

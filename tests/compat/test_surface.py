@@ -33,7 +33,7 @@ def current(tmp_path_factory):
 @pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.slow
-@pytest.mark.xdist_group("compat")
+@pytest.mark.xdist_group("compat-surface")
 @pytest.mark.parametrize(("released", "section"), SECTIONS)
 def test_released_interface_is_kept(current, released, section):
     """No name, position, default or exit code changed, no argument is required, no limit fell."""

@@ -13,10 +13,10 @@ from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
 from tests.compat import contents, contents_level_2, contents_level_3
 from tests.compat.compare import assert_compatible
-from tests.compat.releases import CURRENT, HERE
+from tests.compat.releases import CURRENT, HERE, for_upgrades
 from tests.compat.servers import HOLD, LARGE_REQUESTS, Server
 
-pytestmark = [pytest.mark.integration, pytest.mark.long, pytest.mark.xdist_group("compat")]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 LONG_NAME = "/" + "n" * 1_000
 LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
 """Some sessions have no client between the steps, and must last as long as the test."""
@@ -71,6 +71,7 @@ async def test_released_program_runs(release, released_source, released, tmp_pat
             assert client.output(example, server.client).startswith("run 1,")
 
 
+@for_upgrades()
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 async def test_rolling_upgrade(release, released_source, tmp_path):
