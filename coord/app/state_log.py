@@ -338,7 +338,7 @@ class _StorageLog:
         node = self._node
         reason = node.store.space.reason
         self._short.update(now_ms, "" if node.spaces.has_space else reason)
-        self._refusal.update(now_ms, write_refusal(node))
+        self._refusal.update(now_ms, write_refusal(node).text)
         stuck = "the tree cannot be written" if node.is_stuck else ""
         if _is_full(node):
             self._full.update(now_ms, stuck)

@@ -18,7 +18,6 @@ from coord.app import wiring
 from coord.model.errors import StorageError
 from coord.model.safe_advice import rejoin_empty
 from coord.node.peers.bootstrap import Wait
-from coord.node.peers.roster import cluster_in_refusal
 from coord.raft.types import NodeId
 from coord.store.datadir import former_cluster
 
@@ -120,11 +119,8 @@ class Takeover:
         await asyncio.to_thread(former_cluster.write, self._config.node.dir, self._former)
 
     def _foreign_clusters(self) -> dict[NodeId, str]:
-        return {
-            peer: cluster
-            for peer, error in self._transport.last_errors().items()
-            if (cluster := cluster_in_refusal(error))
-        }
+        faults = self._transport.link_faults()
+        return {NodeId(it.target): it.other_cluster for it in faults if it.other_cluster}
 
     def before_input(self) -> None:
         """Do nothing. Only a running node needs to detect that its process was stalled."""

@@ -7,18 +7,18 @@ the server runs, or that waiting is futile. Where the cause is unknown, the fact
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from coord.model.authorization import FIRST_USER, LOGIN_REQUIRED, NO_USERS
+from coord.model.authorization import FIRST_USER
 from coord.model.caught_up import (
     advice_for,
     holding_up_writes,
     not_caught_up,
     up_to_date,
 )
+from coord.model.causes import Cause
 from coord.model.errors import ConfigError
 from coord.model.fault_tolerance import Seat
 from coord.model.lag import Lag
@@ -42,24 +42,17 @@ from coord.model.voter_tests import Pair, VoterTests, failed_links, untested_lin
 
 _STARTING_MS: Final = 4_000
 """For this long after a server starts, its peers may not have dialled it again."""
-CLOSED_AFTER_HANDSHAKE: Final = (
-    "the server closed the connection after the TLS handshake, so the certificate may be revoked"
-)
 CERTIFICATE_REMEDIES: Final = {
-    "revoked": "use another certificate, or get a new one with `coord certs issue`",
-    "unknown_ca": "this client and the server must trust each other's CA: check that both have"
-    " their latest ca.crt and tls.crt, from the same `coord certs` directory",
-    "expired": "renew the expired certificate with `coord certs issue`, or correct the clocks",
-    "no_user": "give the certificate a user, or log in with --auth-user, --auth-file or COORD_AUTH",
+    Cause.REVOKED: "use another certificate, or get a new one with `coord certs issue`",
+    Cause.UNKNOWN_CA: "this client and the server must trust each other's CA: check that both"
+    " have their latest ca.crt and tls.crt, from the same `coord certs` directory",
+    Cause.EXPIRED: "renew the expired certificate with `coord certs issue`, or correct the clocks",
+    Cause.CERTIFICATE_WITHOUT_USER: "give the certificate a user, or log in with --auth-user,"
+    " --auth-file or COORD_AUTH",
 }
 """By ``NodeView.cause``, for the failures that no other address would avoid."""
-_CONNECTION_REFUSED: Final = "Connection refused"
 _INITIAL: Final = "cluster.initial (--initial)"
 _STOP_NO_OTHER: Final = "do not stop or replace another server until the status is healthy"
-_REFUSED_LOGINS: Final = ("wrong user name or password", "the token is", "the token has expired")
-_TOO_OLD: Final = re.compile(
-    r"server (\d+) supports feature level \d+, but the cluster is at level \d+"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,8 +233,8 @@ def _with_duplicates(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
 def _with_refusals(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
     """A server that is refused for its version looks as if it were down, cut off or catching up,
     but neither waiting nor a restart helps."""
-    matches = [_TOO_OLD.search(fault.error) for view in up for fault in view.link_faults]
-    refused = {int(match[1]) for match in matches if match}
+    faults = [fault for view in up for fault in view.link_faults if fault.cause is Cause.TOO_OLD]
+    refused = {end for it in faults for end in (it.source, it.target) if str(end) == it.subject}
     if not refused:
         return found
     nodes = servers_listed(sorted(refused))
@@ -348,7 +341,7 @@ def _linked(reporter: NodeView, views: Sequence[NodeView]) -> list[MemberView]:
 
 
 def _refused(views: Sequence[NodeView]) -> set[str]:
-    return {view.address for view in views if view.error == _CONNECTION_REFUSED}
+    return {view.address for view in views if view.cause is Cause.CONNECTION_REFUSED}
 
 
 def _nobody(views: Sequence[NodeView]) -> Diagnosis:
@@ -356,21 +349,21 @@ def _nobody(views: Sequence[NodeView]) -> Diagnosis:
         "start the servers, or set their addresses with --hosts or COORD_HOSTS",
         "to start a local cluster, run `coord dev`",
     )
-    headline = "no server is reachable"
+    headline, causes = "no server is reachable", {view.cause for view in views}
     if remedies := _certificate_remedies(views):
         headline, advice = "a certificate was refused", remedies
-    elif any(CLOSED_AFTER_HANDSHAKE in view.error for view in views):
+    elif Cause.CLOSED_AFTER_HANDSHAKE in causes:
         headline = "the servers close the connection after the TLS handshake"
         advice = ("look for the reason in a server's log, and replace a revoked certificate",)
-    elif any("TLS" in view.error for view in views):
+    elif Cause.TLS in causes:
         advice = ("check the TLS options: see docs/operations/security.md",)
-    elif any(NO_USERS in view.error for view in views):
+    elif Cause.NO_USERS in causes:
         headline = "the servers require a login, but no user exists"
         advice = (FIRST_USER,)
-    elif any(LOGIN_REQUIRED in view.error for view in views):
+    elif Cause.LOGIN_REQUIRED in causes:
         headline = "the servers require a login"
         advice = ("log in with --auth-user, --auth-file or COORD_AUTH",)
-    elif any(text in view.error for view in views for text in _REFUSED_LOGINS):
+    elif Cause.LOGIN_REFUSED in causes:
         headline = "the servers refused the login"
         advice = ("check the credentials in --auth-user, --auth-file or COORD_AUTH",)
     return Diagnosis(
@@ -624,7 +617,7 @@ def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
     running = {view.id for view in waiting}
     faults = [fault for view in waiting for fault in view.link_faults]
     broken = [fault for fault in faults if fault.target in running or fault.is_refusal]
-    advice = _remedies([fault for fault in faults if fault in broken or fault.is_unresolved])
+    advice = _remedies([it for it in faults if it in broken or it.cause is Cause.UNRESOLVED])
     if absent := sorted({it.target for it in faults} - {it.target for it in broken}):
         advice.append(
             f"start {servers_listed(absent)} if stopped, or else check the network:"

@@ -26,6 +26,19 @@ class CoordError(Exception):
     """True if the operation certainly had no effect, so that a retry is safe."""
     limit: str = ""
     """On the server, the name of the limit that caused the error, for its log and metrics."""
+    cause: str = ""
+    """A value of ``coord.model.causes.Cause``, if the class alone does not decide what to do.
+
+    :meta private:
+    """
+
+    def because(self, cause: str) -> Self:
+        """Set ``cause`` and return the error.
+
+        :meta private:
+        """
+        self.cause = str(cause)
+        return self
 
     def at_limit(self, name: str) -> Self:
         """Set ``limit`` and return the error."""

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from coord.model import inherit_rules
 from coord.model import requests as rq
 from coord.model.acl import OPEN, READ, WRITE, Acl
+from coord.model.causes import Cause, cause_of_error
 from coord.model.errors import (
     OK,
     BadArgumentsError,
@@ -62,8 +63,6 @@ from coord.model.znode import CreateMode, Stat
 _READABLE_ACL: Final = Acl(READ, inherit_rules.SCHEME, inherit_rules.CALLER)
 _MEMBER_ACL: Final = Acl(WRITE, inherit_rules.SCHEME, inherit_rules.CALLER)
 """A member updates its own data, even without WRITE on the group."""
-_SCHEME_UNKNOWN: Final = "one of auth, digest, ip, world, x509"
-"""The answer of the first release. No other refusal may lead to a more open ACL."""
 _COMBINED_DATA_BYTES_MAX: Final = 64 << 10
 """Taking a free lock sends the data twice, which has to fit into one transaction."""
 _NESTED_READS_MAX: Final = 64
@@ -388,7 +387,8 @@ class RecipeSteps:
             try:
                 results = await send((_READABLE_ACL,))
             except (InvalidAclError, TransactionError) as error:
-                if _SCHEME_UNKNOWN not in str(error):
+                # No other refusal may lead to a more open ACL.
+                if cause_of_error(error) is not Cause.NO_INHERITED_ACLS:
                     raise
                 self._server_inherits = False
         if results is None:
@@ -415,7 +415,7 @@ class RecipeSteps:
         try:
             return await send(await self._inherited(parent, rule))
         except (InvalidAclError, TransactionError) as error:
-            if _SCHEME_UNKNOWN not in str(error):
+            if cause_of_error(error) is not Cause.NO_INHERITED_ACLS:
                 raise
         # A server that predates the scheme. The other participants cannot be named without their
         # hashes, so grant everyone the least that keeps the recipe working.

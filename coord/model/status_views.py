@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from coord.model.causes import PEER_REFUSALS, Cause, Fault
 from coord.model.lag import Lag
 from coord.model.safe_advice import FREE_SPACE
 from coord.model.server_network import Contact, ServerNetwork
@@ -14,10 +14,6 @@ from coord.model.voter_tests import VoterTests
 
 NO_CONNECTION_ARRIVES: Final = "no connection arrives, although the other direction works"
 TROUBLESHOOTING: Final = "docs/operations/troubleshooting.md"
-_REFUSAL: Final = re.compile(r"TLS|peer protocol|(server|node) (id )?\d")
-"""Matches what a running server answers, and no error of the network. Releases send only text."""
-_UNRESOLVED: Final = re.compile(r"Name or service|resol(ution|ve)|[Nn]o address|nodename nor")
-"""Matches the errors of the usual resolvers, and those of ``PeerNames``."""
 
 
 class Answer(Protocol):
@@ -36,8 +32,8 @@ class Answer(Protocol):
         """Why there was none."""
 
     @property
-    def cause(self) -> str:
-        """If TLS or a certificate was at fault: the cause of the failed handshake, or "no_user"."""
+    def cause(self) -> Cause:
+        """The cause of ``error``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,16 +48,24 @@ class LinkFault:
     target: int
     address: str
     error: str
+    cause: Cause = Cause.OTHER
+    subject: str = ""
+    """As in ``Fault``."""
+
+    @classmethod
+    def of(cls, source: int, target: int, address: str, fault: Fault) -> LinkFault:
+        """The link that fails with ``fault``."""
+        return cls(source, target, address, fault.text, fault.cause, fault.subject)
+
+    @property
+    def other_cluster(self) -> str:
+        """The target's cluster id if it refuses the source for belonging to another, or ""."""
+        return self.subject if self.cause is Cause.OTHER_CLUSTER else ""
 
     @property
     def is_refusal(self) -> bool:
         """A server runs at the address, but the two do not accept each other."""
-        return _REFUSAL.search(self.error) is not None
-
-    @property
-    def is_unresolved(self) -> bool:
-        """The host name could not be resolved."""
-        return not self.is_refusal and _UNRESOLVED.search(self.error) is not None
+        return self.cause in PEER_REFUSALS
 
     def describe(self) -> str:
         """One line that names both servers, the address and the cause."""
@@ -70,11 +74,11 @@ class LinkFault:
 
     def remedy(self) -> str:
         """What to do, given that the target runs."""
-        if "TLS" in self.error:
+        if self.cause is Cause.TLS:
             return "correct the servers' certificates or TLS modes: see docs/operations/security.md"
         if self.is_refusal:
             return f"look up the reason for the refusal in {TROUBLESHOOTING}"
-        if self.is_unresolved:
+        if self.cause is Cause.UNRESOLVED:
             host = self.address.rpartition(":")[0]
             return f"server {self.source} cannot resolve {host}: check the name and that host's DNS"
         return (
@@ -164,7 +168,7 @@ class NodeView:
     """None up to 0.5.0, and unless it votes."""
     slow: tuple[tuple[int, str], ...] = ()
     """The voters that it has found to be slow as their leader, each with what was measured."""
-    cause: str = ""
+    cause: Cause = Cause.NONE
     """As in ``Answer``."""
 
     @classmethod
@@ -201,9 +205,7 @@ class NodeView:
             is_joint=bool(fields.get("is_joint", False)),
             alarms=tuple(_alarms(fields)),
             is_stuck=bool(fields.get("is_stuck")),
-            is_short_alone=is_short_alone(
-                fields.get("shortage", ""), fields.get("writes_refused", "")
-            ),
+            is_short_alone=is_short_alone(*_space_faults(fields)),
             link_faults=tuple(_link_faults(fields, members)),
             candidates=tuple(fields.get("candidates", ())),
             instance=str(fields.get("instance", "")),
@@ -241,10 +243,23 @@ def _member(fields: dict[str, Any]) -> MemberView:
 
 def _link_faults(fields: Mapping[str, Any], members: Sequence[MemberView]) -> list[LinkFault]:
     if "link_faults" in fields:
-        told = fields["link_faults"]
-        return [LinkFault(it["source"], it["target"], it["address"], it["error"]) for it in told]
+        return [_link_fault(it) for it in fields["link_faults"]]
     # Up to 0.3.0, a server reports only why it cannot dial a member.
-    return [LinkFault(fields["node"], it.id, it.peer, it.error) for it in members if it.error]
+    failing = (it for it in members if it.error)
+    return [LinkFault.of(fields["node"], it.id, it.peer, Fault.read(it.error)) for it in failing]
+
+
+def _link_fault(told: Mapping[str, Any]) -> LinkFault:
+    fault = Fault.read(told["error"], told.get("cause"), told.get("subject"))
+    return LinkFault.of(told["source"], told["target"], told["address"], fault)
+
+
+def _space_faults(fields: Mapping[str, Any]) -> tuple[Fault, Fault]:
+    """The server's own shortage, and why it refuses writes."""
+    return (
+        Fault.read(fields.get("shortage", ""), fields.get("shortage_cause")),
+        Fault.read(fields.get("writes_refused", ""), fields.get("writes_refused_cause")),
+    )
 
 
 def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
@@ -252,10 +267,10 @@ def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
     if fields.get("digest_alarm"):
         remedy = "run `coord digest`, and see docs/operations/recovery.md"
         found.append(Alarm("its data differs from the other replicas", remedy))
-    shortage, refusal = fields.get("shortage", ""), fields.get("writes_refused", "")
+    shortage, refusal = _space_faults(fields)
     directory, is_stuck = fields.get("directory", ""), bool(fields.get("is_stuck"))
     found += disk_alarms(shortage, refusal, directory, is_stuck=is_stuck)
-    if not shortage and not fields.get("writes_allowed", True):
+    if not shortage.text and not fields.get("writes_allowed", True):
         # Up to 0.3.0, a server refuses writes in either case, and does not report which.
         text = "writes are refused: the disk is nearly full or the quota is exceeded"
         found.append(Alarm(text, "check that server's free space and storage.quota_bytes"))
@@ -265,35 +280,41 @@ def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
     return found
 
 
-def is_short_alone(shortage: str, refusal: str) -> bool:
+def is_short_alone(shortage: Fault, refusal: Fault) -> bool:
     """Whether a server lacks disk space while the others keep the cluster writable.
 
     It cannot stand in for one of them, because writes need a majority with space. Once writes are
     refused anyway, it counts again, because the deletes that free space need a quorum too.
     """
-    return shortage.startswith("disk") and not refusal
+    return shortage.cause is Cause.DISK and not refusal.text
 
 
-def disk_alarms(shortage: str, refusal: str, directory: str, *, is_stuck: bool) -> list[Alarm]:
+def disk_alarms(shortage: Fault, refusal: Fault, directory: str, *, is_stuck: bool) -> list[Alarm]:
     """Explain these fields of a status. One nearly full disk refuses no writes by itself."""
     found = []
     delete = "delete znodes (`coord du` shows the largest subtrees)"
-    kind, _, figures = shortage.partition(": ")
-    if kind == "disk":
+    if shortage.cause is Cause.DISK:
         state = "full" if is_stuck else "nearly full"
         remedy = f"{FREE_SPACE}, or {delete}"
-        found.append(Alarm(f"the disk of {directory} is {state} ({figures})", remedy))
+        found.append(Alarm(f"the disk of {directory} is {state} ({_details(shortage)})", remedy))
     elif is_stuck:
         remedy = f"look for device errors on that host, and see {TROUBLESHOOTING}"
         found.append(Alarm(f"writes are stalled or failing in {directory}", remedy))
-    kind, _, cause = refusal.partition(": ")
-    if kind == "quota":
+    details = _details(refusal)
+    if refusal.cause is Cause.QUOTA:
         remedy = f"{delete}, or raise storage.quota_bytes on every server"
-        found.append(Alarm(f"writes are refused: the quota is used up ({cause})", remedy))
-    elif kind == "disk":
+        found.append(Alarm(f"writes are refused: the quota is used up ({details})", remedy))
+    elif refusal.cause is Cause.DISK:
         remedy = "writes resume when a majority of the voters is up and has disk space"
-        found.append(Alarm(f"writes are refused: {cause}", remedy))
+        found.append(Alarm(f"writes are refused: {details}", remedy))
+    elif refusal.text:
+        found.append(Alarm(f"writes are refused: {details}", f"see {TROUBLESHOOTING}"))
     return found
+
+
+def _details(fault: Fault) -> str:
+    """The message without the prefix that tells the cause to readers up to 0.5.0."""
+    return fault.text.removeprefix(f"{fault.cause}: ")
 
 
 def by_id(views: Sequence[NodeView]) -> dict[int, NodeView]:

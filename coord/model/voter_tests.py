@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Any, Final, NamedTuple
 
+from coord.model.causes import Cause, Fault
 from coord.model.lag import PROMPT_MS_MIN
 from coord.model.meters import TEST_INTERVAL_MS
 from coord.model.speeds import LARGE_BYTES, RATIO
@@ -56,7 +57,8 @@ class VoterTests:
             transfer_ms = LARGE_BYTES * 1_000 // it["bytes_per_s"] if it["bytes_per_s"] else 0
             took_ms = it["round_trip_ms"] + transfer_ms
             links[it["peer"]] = LinkTest(it["tested_ago_ms"], took_ms, it["losses"], transfer_ms)
-        if told.get("shortage", "").startswith("disk"):
+        shortage = Fault.read(told.get("shortage", ""), told.get("shortage_cause"))
+        if shortage.cause is Cause.DISK:
             # A full disk is not tested, and its voter counts only if writes are refused anyway.
             return cls(0, 0, links)
         return cls(speeds["sync_ms"], speeds["synced_ago_ms"], links)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coord.model import requests as rq
+from coord.model.causes import Fault
 from coord.node.admin.revision_times import history_reach
 from coord.node.admin.search import search_page
 from coord.node.admin.status import NodeStatus, write_refusal
@@ -267,14 +268,13 @@ class NodeAccess:
             is_stuck=node.is_stuck,
         )
 
-    def shortage(self) -> str:
-        """Why this server is out of disk space or over its storage quota; empty if it is
-        neither."""
+    def shortage(self) -> Fault:
+        """Why this server is out of disk space or over its storage quota, if it is."""
         store = self._node.store
-        return "" if store.writes_allowed() else store.space.reason
+        return Fault() if store.writes_allowed() else store.space.fault
 
-    def write_refusal(self) -> str:
-        """Why clients' writes are refused; empty if they are accepted."""
+    def write_refusal(self) -> Fault:
+        """Why clients' writes are refused, if they are."""
         return write_refusal(self._node)
 
     @property

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from coord.model.authorization import FIRST_USER, NO_USERS, Operators, Who, login_required
+from coord.model.causes import Cause
+from coord.model.errors import NoAuthError
 from coord.model.limits import (
     ELECTION_TIMEOUT_MS_MAX,
     EPHEMERALS_PER_SESSION_MAX,
@@ -105,12 +107,12 @@ class NodeSettings:
         """Whether a login is required although there is no user and no superuser."""
         return self.auth_required and not accounts.users and not self.super_digest
 
-    def login_refusal(self, accounts: Accounts, proven: Who) -> str:
+    def login_refusal(self, accounts: Accounts, proven: Who) -> NoAuthError:
         """What a client is told that has to log in first."""
         # Kerberos principals can log in without being users.
         if self.lacks_users(accounts) and self.kerberos is None:
-            return f"{NO_USERS}: {FIRST_USER}"
-        return login_required(proven)
+            return NoAuthError(f"{NO_USERS}: {FIRST_USER}").because(Cause.NO_USERS)
+        return NoAuthError(login_required(proven)).because(Cause.LOGIN_REQUIRED)
 
     def clamp_timeout_ms(self, wanted_ms: int) -> int:
         """A session timeout within this cluster's bounds."""

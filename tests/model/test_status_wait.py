@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from coord.model.causes import Cause
 from coord.model.diagnosis import diagnose
 from coord.model.status_views import NodeView
 from coord.model.status_wait import RETURN_MS, StatusWait
@@ -27,7 +28,9 @@ def cluster(now_ms, voters=3, observers=0, down=(), old=(), fields=None, link=la
 
     def view(server):
         if server in down:
-            return NodeView(f"h{server}", error="Connection refused")
+            return NodeView(
+                f"h{server}", error="Connection refused", cause=Cause.CONNECTION_REFUSED
+            )
         told = {"node": server, "leader": 1, "role": "leader" if server == 1 else "follower"}
         told |= {"members": members, "lag": {"is_caught_up": True}}
         if server <= voters and server not in old:

@@ -80,7 +80,7 @@ MUTANTS: Final = (
         (0,),
         "the voters that count can sync, also in an idle cluster",
         _TESTS,
-        'if told.get("shortage", "").startswith("disk"):',
+        "if shortage.cause is Cause.DISK:",
         "if True:",
         "hidden-stuck-disk",
     ),

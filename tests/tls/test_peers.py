@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 from coord.app.tls import ServerTls
+from coord.model.causes import Cause
 from coord.node.peers.hello import Hello
 from coord.node.peers.roster import Roster
 from coord.node.peers.transport import PeerTransport
@@ -79,11 +80,22 @@ async def test_each_step_of_a_migration_connects(pki, first, second, plaintext):
         assert one.acceptor.plaintext_connections() == plaintext
 
 
+async def _tls_error(transport):
+    """Why ``transport`` cannot dial its only peer."""
+
+    def own():
+        return [it for it in transport.link_faults() if it.source == transport.own.node_id]
+
+    (fault,) = await until(own)
+    assert fault.cause is Cause.TLS
+    return fault.error
+
+
 async def test_one_server_cannot_act_as_another(pki):
     """Server 2 runs with the certificate of server 3, and is refused in both directions."""
     async with pair(peer_tls(pki.server(1), 1), peer_tls(pki.server(3), 3)) as (one, two, up):
         for server in (one, two):
-            (said,) = (await until(server.last_errors)).values()
+            said = await _tls_error(server)
             assert "the certificate is for server 3, not for server 2" in said
         assert not up
 
@@ -104,8 +116,8 @@ async def test_a_client_certificate_cannot_act_as_a_peer(pki, caplog):
 async def test_a_mismatch_of_tls_and_plaintext_is_named_by_both(pki):
     """A server that requires TLS never falls back."""
     async with pair(peer_tls(pki.server(1), 1), None) as (one, two, up):
-        assert "does not use TLS on this port" in (await until(one.last_errors))[2]
-        assert "the peer requires TLS" in (await until(two.last_errors))[1]
+        assert "does not use TLS on this port" in await _tls_error(one)
+        assert "the peer requires TLS" in await _tls_error(two)
         assert not up
 
 
@@ -113,5 +125,5 @@ async def test_a_bad_certificate_does_not_cause_a_fallback(pki):
     """The fault would stay hidden until TLS is required, and then split the cluster."""
     stranger = peer_tls(Pki(pki.directory).server(2), 2, mode="optional")
     async with pair(peer_tls(pki.server(1), 1, mode="optional"), stranger) as (one, _, up):
-        assert "unknown CA" in (await until(one.last_errors))[2]
+        assert "unknown CA" in await _tls_error(one)
         assert not up

@@ -14,6 +14,7 @@ from coord.cli.common import ask, context, output
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
 from coord.model import caught_up, diagnosis, fault_tolerance, requests, status_views
+from coord.model.causes import Cause, cause_of_error
 from coord.model.diagnosis import seats_of
 from coord.model.errors import (
     ConnectionLostError,
@@ -26,9 +27,7 @@ from coord.model.status_views import NodeView
 from coord.model.text import listed
 
 _POLL_S: Final = 0.2
-_TEMPORARY_REFUSALS: Final = ("(learner_behind)", "(change_in_progress)", "(term_not_committed)")
-_TOO_FEW_ALIVE: Final = "(too_few_alive)"
-"""Temporary if the statuses show a ready majority, because the leader allows less lag than they."""
+_TEMPORARY: Final = {Cause.LEARNER_BEHIND, Cause.CHANGE_IN_PROGRESS, Cause.TERM_NOT_COMMITTED}
 
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Only show the effect on fault tolerance."
@@ -252,8 +251,10 @@ def promote_command(target: Target, member: int, dry_run: bool, force: bool) -> 
                 context.run(_send(target, *request))
                 break
             except MembershipError as error:
-                temporary = _TEMPORARY_REFUSALS + (() if effect.fatal else (_TOO_FEW_ALIVE,))
-                if not any(reason in str(error) for reason in temporary):
+                refusal = cause_of_error(error)
+                # The statuses may already show a ready majority, as the leader allows less lag.
+                is_early = refusal is Cause.TOO_FEW_ALIVE and not effect.fatal
+                if refusal not in _TEMPORARY and not is_early:
                     raise
                 cause = cause or str(error)
         waited_s = time.monotonic() - started_s

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import ssl
 import sys
@@ -14,8 +15,14 @@ from typing import Any, Final
 
 from coord.model import kerberos
 from coord.model.authorization import LOGIN_REQUIRED, NO_USERS
-from coord.model.diagnosis import CLOSED_AFTER_HANDSHAKE
-from coord.model.errors import ConnectionLostError, CoordError, NoAuthError, ProtocolError
+from coord.model.causes import Cause, Fault, cause_of_error
+from coord.model.errors import (
+    AuthFailedError,
+    ConnectionLostError,
+    CoordError,
+    NoAuthError,
+    ProtocolError,
+)
 from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
@@ -25,6 +32,9 @@ from coord_client.kerberos import token_for
 
 _READ_BYTES: Final = 1 << 16
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"
+CLOSED_AFTER_HANDSHAKE: Final = (
+    "the server closed the connection after the TLS handshake, so the certificate may be revoked"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,13 +44,17 @@ class Answer:
     address: str
     body: tuple[Any, ...] | None
     error: str = ""
-    cause: str = ""
-    """If TLS or a certificate was at fault: the cause of the failed handshake, or "no_user"."""
+    cause: Cause = Cause.NONE
 
+    @classmethod
+    def of_error(cls, address: str, error: CoordError) -> Answer:
+        """For an error of :func:`ask`."""
+        return cls(address, None, str(error).removeprefix(f"{address}: "), cause_of_error(error))
 
-def cause_of(error: CoordError) -> str:
-    """``Answer.cause`` for an error of :func:`ask`."""
-    return error.__cause__.cause if isinstance(error.__cause__, HandshakeError) else ""
+    @classmethod
+    def of_timeout(cls, address: str, timeout_s: float) -> Answer:
+        """For a request that was abandoned after ``timeout_s``."""
+        return cls(address, None, f"no answer within {timeout_s:g} s", Cause.TIMEOUT)
 
 
 def addresses_of(hosts: str) -> list[str]:
@@ -76,14 +90,7 @@ class Channel:
         if not reply.body:
             raise ProtocolError(f"{self.address} sent an empty reply")
         if op == STATUS and reply.body[0].get("login_required") and not anonymous:
-            if reply.body[0].get("is_empty"):
-                raise NoAuthError("it has no data yet, so it cannot check a login")
-            refusal = reply.body[0].get("refusal", "")
-            has_no_users = NO_USERS in refusal
-            if reply.body[0].get("certificate") and not has_no_users:
-                raise NoAuthError(refusal) from HandshakeError("no_user", refusal)
-            # Without the remedy, which the diagnosis gives once for all servers.
-            raise NoAuthError(NO_USERS if has_no_users else LOGIN_REQUIRED)
+            raise _login_error(reply.body[0])
         return reply.body
 
     @property
@@ -103,10 +110,10 @@ class Channel:
         try:
             self._streams = await _open(host, self._tls)
         except OSError as error:
-            raise ConnectionLostError(f"{self.address}: {_reason(error)}", definite=True) from error
+            raise _lost(self.address, _fault_of(error), definite=True) from error
         except UnicodeError as error:  # Python checks the labels of a name before it resolves it.
-            text = f"{self.address}: not a valid host name"
-            raise ConnectionLostError(text, definite=True) from error
+            fault = Fault("not a valid host name", Cause.OTHER)
+            raise _lost(self.address, fault, definite=True) from error
         self._codec, self._xids = ClientCodec(), count(1)
         self._streams[1].write(OPENING)
         for scheme, credential in self._auth:
@@ -115,6 +122,8 @@ class Channel:
                 peer = None if host.is_socket else self._streams[1].get_extra_info("peername")
                 data = await token_for(data, host.server_name, peer[0] if peer else "")
             reply = await self._exchange(Auth(scheme, data))
+            if reply.code == AuthFailedError.code:
+                raise reply.error().because(Cause.LOGIN_REFUSED)
             if reply.code:
                 raise reply.error()
 
@@ -125,16 +134,15 @@ class Channel:
             writer.write(encode_request(xid, request))
             reply = await _reply(reader, self._codec, xid, self.address)
         except OSError as error:
-            text, refused = f"{self.address}: {_reason(error)}", isinstance(error, HandshakeError)
-            raise ConnectionLostError(text, definite=refused) from error
+            refused = isinstance(error, HandshakeError)
+            raise _lost(self.address, _fault_of(error), definite=refused) from error
         if reply is not None:
             return reply
         # Up to 0.5.0, this is all that a server does to refuse a revoked certificate.
         if self._tls is not None and xid == 1:
-            raise ConnectionLostError(f"{self.address}: {CLOSED_AFTER_HANDSHAKE}")
-        raise ConnectionLostError(
-            f"{self.address}: the server closed the connection without replying"
-        )
+            raise _lost(self.address, Fault(CLOSED_AFTER_HANDSHAKE, Cause.CLOSED_AFTER_HANDSHAKE))
+        text = "the server closed the connection without replying"
+        raise _lost(self.address, Fault(text, Cause.OTHER))
 
 
 async def ask(
@@ -170,11 +178,32 @@ async def _open(
     return reader, asyncio.StreamWriter(stream, protocol, reader, asyncio.get_running_loop())
 
 
-def _reason(error: OSError) -> str:
+def _login_error(status: dict[str, Any]) -> NoAuthError:
+    """Explain the reduced status that a server gives without a login."""
+    if status.get("is_empty"):
+        return NoAuthError("it has no data yet, so it cannot check a login").because(Cause.OTHER)
+    refusal = Fault.read(status.get("refusal", ""), status.get("refusal_cause"))
+    if refusal.cause is Cause.NO_USERS:
+        # Without the remedy, which the diagnosis gives once for all servers.
+        return NoAuthError(NO_USERS).because(Cause.NO_USERS)
+    if status.get("certificate"):
+        return NoAuthError(refusal.text).because(Cause.CERTIFICATE_WITHOUT_USER)
+    return NoAuthError(LOGIN_REQUIRED).because(Cause.LOGIN_REQUIRED)
+
+
+def _lost(address: str, fault: Fault, *, definite: bool = False) -> ConnectionLostError:
+    return ConnectionLostError(f"{address}: {fault.text}", definite=definite).because(fault.cause)
+
+
+def _fault_of(error: OSError) -> Fault:
     """What the system says, without the address that asyncio puts in front of it."""
+    if isinstance(error, HandshakeError):
+        is_specific = error.cause in (Cause.REVOKED, Cause.UNKNOWN_CA, Cause.EXPIRED)
+        return Fault(str(error), Cause(error.cause) if is_specific else Cause.TLS)
     if error.errno is not None and error.errno > 0:
-        return os.strerror(error.errno)
-    return error.strerror or str(error)
+        cause = Cause.CONNECTION_REFUSED if error.errno == errno.ECONNREFUSED else Cause.OTHER
+        return Fault(os.strerror(error.errno), cause)
+    return Fault(error.strerror or str(error), Cause.OTHER)
 
 
 async def _reply(
@@ -182,7 +211,7 @@ async def _reply(
 ) -> Reply | None:
     while data := await reader.read(_READ_BYTES):
         if xid == 1 and data == TLS_REQUIRED:
-            raise ConnectionLostError(f"{address}: {SERVER_REQUIRES_TLS}", definite=True)
+            raise _lost(address, Fault(SERVER_REQUIRES_TLS, Cause.TLS), definite=True)
         for message in codec.feed(data):
             if isinstance(message, Reply) and message.xid == xid:
                 return message
@@ -203,9 +232,9 @@ async def answer_of(
         async with asyncio.timeout(timeout_s):
             return Answer(address, await ask(address, op, arguments, auth, tls))
     except TimeoutError:
-        return Answer(address, None, f"no answer within {timeout_s:g} s")
+        return Answer.of_timeout(address, timeout_s)
     except CoordError as error:
-        return Answer(address, None, str(error).removeprefix(f"{address}: "), cause_of(error))
+        return Answer.of_error(address, error)
 
 
 async def answers_of(

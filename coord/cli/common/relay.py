@@ -10,6 +10,7 @@ from typing import Any, Final
 from coord.cli.common import ask
 from coord.cli.common.ask import Answer
 from coord.cli.common.context import Target
+from coord.model.causes import Cause
 from coord.model.requests import DIAGNOSTICS, STATUS
 
 _Ask = Callable[..., Awaitable[Answer]]
@@ -53,6 +54,8 @@ async def _relayed(answer_of: _Ask, relays: dict[str, dict[str, Any]], direct: A
                 report = await answer_of(address, DIAGNOSTICS, arguments={"server": member["id"]})
                 if report.body is None:
                     error = f"{direct.error}; through server {status['node']}: {report.error}"
-                    return Answer(direct.address, None, error, direct.cause)
+                    is_refused = direct.cause is Cause.CONNECTION_REFUSED
+                    cause = Cause.OTHER if is_refused else direct.cause
+                    return Answer(direct.address, None, error, cause)
                 return Answer(direct.address, (report.body[0]["status"],))
     return Answer(direct.address, None, _NOT_CONNECTED)

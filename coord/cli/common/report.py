@@ -9,7 +9,7 @@ import click
 from coord.app import journal
 from coord.cli.common import output
 from coord.model import errors
-from coord.model.authorization import NO_USERS
+from coord.model.causes import Cause, cause_of_error
 from coord.model.error_text import describe
 from coord.model.text import printable, printable_json
 
@@ -63,8 +63,6 @@ def as_json(failure: errors.CoordError) -> dict[str, object]:
 
 def hint_for(failure: errors.CoordError) -> str | None:
     """What to do next, where a general answer exists."""
-    if isinstance(failure, errors.NoAuthError) and NO_USERS in str(failure):
-        return None
-    if isinstance(failure, errors.OperationTimeoutError) and "was withdrawn:" in str(failure):
-        return None  # The cluster has confirmed that, and the message names the cause.
+    if cause_of_error(failure) in (Cause.NO_USERS, Cause.WITHDRAWN):
+        return None  # The message says what to do, and the general hint would not help.
     return next((hint for kind, hint in HINTS if isinstance(failure, kind)), None)

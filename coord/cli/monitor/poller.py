@@ -12,6 +12,7 @@ from coord.cli.common import ask
 from coord.cli.common.context import Target
 from coord.cli.monitor.reports import NOT_JOINED, Report
 from coord.model import caught_up, diagnosis, status_views
+from coord.model.causes import Cause
 from coord.model.errors import (
     ConnectionLostError,
     CoordError,
@@ -119,7 +120,7 @@ class Poller:
                 if report.status:
                     return report
                 # A link that works in only one direction times out too, so ask the server itself.
-                frozen = report if report.has_timed_out else None
+                frozen = report if report.cause is Cause.TIMEOUT else None
                 break
         if failed is not None or not member.client:
             return (
@@ -151,11 +152,10 @@ class Poller:
                     # The server has closed an idle connection, or was restarted or downgraded.
                     return await self._request(channel, server)
         except TimeoutError:
-            error_text = f"no answer within {self._patience_s:g} s"
-            return Report(address, error=error_text, has_timed_out=True)
+            failure = ask.Answer.of_timeout(address, self._patience_s)
         except CoordError as error:
-            error_text = str(error).removeprefix(address).lstrip(": ")
-            return Report(address, error=error_text, cause=ask.cause_of(error))
+            failure = ask.Answer.of_error(address, error)
+        return Report(address, error=failure.error, cause=failure.cause)
 
     async def _request(self, channel: ask.Channel, server: int) -> Report:
         address, status = channel.address, None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from coord.cli.common.ask import Answer
+from coord.model.causes import Cause
 from coord.model.status_views import NodeView
 
 NOT_JOINED: Final = "not yet part of a cluster"
@@ -28,18 +29,17 @@ class Report:
     sent_ms: float = 0
     """This host's wall clock when the request was sent."""
     round_trip_ms: float = 0
-    has_timed_out: bool = False
     others: tuple[NodeView, ...] = ()
     """Other servers that answered with this server's id, or at its address."""
     own_address: str = ""
     """The "host:port" from which the report was requested; empty on a Unix socket."""
-    cause: str = ""
+    cause: Cause = Cause.NONE
     """As in ``Answer``."""
 
     @property
     def is_frozen(self) -> bool:
         """Whether it failed to answer even a peer that is connected to it."""
-        return self.has_timed_out and bool(self.via)
+        return self.cause is Cause.TIMEOUT and bool(self.via)
 
     @property
     def view(self) -> NodeView:

@@ -13,10 +13,10 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import Literal, NamedTuple
 
-from coord.model.status_views import NodeView
+from coord.model.causes import Cause
+from coord.model.status_views import LinkFault, NodeView
 from coord.model.stopping import Probe, ready_group
 from coord.model.text import servers_listed
-from coord.node.peers.roster import cluster_in_refusal, is_exclusion
 
 
 class Step(NamedTuple):
@@ -174,10 +174,13 @@ def is_needed(own: NodeView, probes: Mapping[int, Probe]) -> bool:
     return len(voters) > 1 and own.id in ready and 2 * (len(ready) - 1) <= len(voters)
 
 
-def exclusions(own: NodeView) -> dict[int, str]:
+def exclusions(own: NodeView) -> dict[int, LinkFault]:
     """The peers that will never accept this server's data directory, each with its reason.
 
     A server that has a leader is a member, so only the peers of another cluster count.
     """
-    excludes = cluster_in_refusal if own.leader else is_exclusion
-    return {it.target: it.error for it in own.link_faults if excludes(it.error)}
+    return {
+        it.target: it
+        for it in own.link_faults
+        if it.other_cluster or (it.cause is Cause.NOT_MEMBER and not own.leader)
+    }

@@ -20,10 +20,9 @@ from coord.cli.pod.kubernetes import ApiError, Kubernetes
 from coord.cli.pod.plan import Blocked, Step, Verdict
 from coord.cli.pod.server import Server
 from coord.model.errors import CoordError
-from coord.model.status_views import NodeView
+from coord.model.status_views import LinkFault, NodeView
 from coord.model.stopping import Probe, StopWait
 from coord.node.peers.bootstrap import JOIN_ONLY
-from coord.node.peers.roster import cluster_in_refusal
 
 _IDLE_S: Final = 2.0
 _BUSY_S: Final = 0.25
@@ -129,7 +128,7 @@ class Reconciler:
             # Two clusters run, because pods started without the record. The recorded one stays.
             recorded = await self._api.recorded()
             exclusions = {
-                it: why for it, why in exclusions.items() if cluster_in_refusal(why) == recorded
+                it: why for it, why in exclusions.items() if why.other_cluster == recorded
             }
         if any(it.ready for it in (await self._server.probes(exclusions)).values()):
             return await self._rejoin(own, exclusions)
@@ -236,15 +235,15 @@ class Reconciler:
         asked_ms = time.monotonic_ns() // 1_000_000
         return self._wait.observe(await self._server.probes(servers), asked_ms)
 
-    async def _rejoin(self, own: NodeView, exclusions: dict[int, str]) -> float:
+    async def _rejoin(self, own: NodeView, exclusions: dict[int, LinkFault]) -> float:
         """Start afresh if a server that is in a quorum keeps refusing this data directory."""
-        other = max(map(cluster_in_refusal, exclusions.values()))
+        other = any(it.other_cluster for it in exclusions.values())
         if not other and time.monotonic() - self._led_s < _MANUAL_REMOVAL_S:
             cause = "it joins again after a restart or ten minutes, unless replicas is lowered"
             self._say("this server was removed", cause, logging.INFO)
             return _IDLE_S
         _, probes = await self._observe(set(exclusions))
-        if causes := [exclusions[server] for server, it in probes.items() if it.ready]:
+        if causes := [exclusions[server].error for server, it in probes.items() if it.ready]:
             async with self._server.stopped():
                 await self._set_aside(own.cluster, causes[0], is_running=not other)
         return _BUSY_S

@@ -13,6 +13,7 @@ from coord.cli.common.context import Target
 from coord.cli.common.long_request import wait_answered
 from coord.cli.common.progress import Progress
 from coord.model import diagnosis, errors, requests, status_views
+from coord.model.causes import Cause
 from coord.model.error_text import describe
 from coord.model.status_views import NodeView
 from coord_client import sync
@@ -93,8 +94,8 @@ def _reason(address: str, error: errors.CoordError) -> str:
 
 def _require_usable(target: Target, view: NodeView, *, allow_stale: bool) -> None:
     if not view.is_up:
-        # The view has only the text of the error; a refused login needs its own exit code.
-        if not view.error.startswith("no answer"):
+        # The view lacks the error's class, and a refused login needs its own exit code.
+        if view.cause is not Cause.TIMEOUT:
             asked = ask.ask(view.address, requests.STATUS, auth=target.auth, tls=target.tls)
             context.run(context.limited(target, asked))
         raise errors.NotReadyError(view.error)

@@ -64,9 +64,12 @@ class PeerCalls:
     def on_answer(self, message: AdminAnswer) -> None:
         """Complete a call, unless it has already failed or been forgotten."""
         waiting = self._calls.pop(message.call, None)
-        if waiting is not None:
-            done = waiting.done
-            done(message.body if message.code == OK else from_code(message.code, message.message))
+        if waiting is None:
+            return
+        if message.code == OK:
+            waiting.done(message.body)
+        else:
+            waiting.done(from_code(message.code, message.message).because(message.cause))
 
     def lost(self, conn: Connection) -> None:
         """Forget the calls made for a client whose connection has closed."""

@@ -275,7 +275,7 @@ class Admin:
         except CoordError as error:
             self._fail(conn, xid, error)
 
-    def _login_refusal(self, conn: Connection) -> str:
+    def _login_refusal(self, conn: Connection) -> NoAuthError:
         return self._context.settings.login_refusal(
             self._store.machine.accounts, conn.identities or ()
         )
@@ -284,7 +284,7 @@ class Admin:
         """Raise CoordError unless the operation is declared and the client may call it."""
         caller = _declaration(op).caller
         if conn.needs_login and caller is not Caller.ANYONE:
-            raise NoAuthError(self._login_refusal(conn))
+            raise self._login_refusal(conn)
         if caller is Caller.BACKUP:
             has_grant = self._store.machine.accounts.may_back_up(conn.identities or ())
             self._operators.require_backup_access(
@@ -365,7 +365,9 @@ class Admin:
 
     def _answer_peer(self, peer: NodeId, call: int, outcome: list[Any] | CoordError) -> None:
         if isinstance(outcome, CoordError):
-            self._driver.post(peer, AdminAnswer(call, outcome.code, str(outcome), []))
+            self._driver.post(
+                peer, AdminAnswer(call, outcome.code, str(outcome), [], outcome.cause)
+            )
         else:
             self._driver.post(peer, AdminAnswer(call, OK, "", outcome))
 
@@ -384,11 +386,12 @@ class Admin:
             # reached before they send their credentials.
             probe = {key: status[key] for key in ("cluster", "node", "leader")}
             refusal = self._login_refusal(conn)
+            probe |= {"refusal": str(refusal), "refusal_cause": refusal.cause}
             if subject := value_of(X509, conn.identities or ()):
                 probe["certificate"] = subject
             if not self.reader.revision:
                 probe["is_empty"] = True
-            return [{**probe, "members": [], "login_required": True, "refusal": refusal}]
+            return [{**probe, "members": [], "login_required": True}]
         # Only on request, because clients ask for the status whenever they connect. The history
         # reads the disk, and the subjects can be long.
         if arguments.get("history") and not status["is_stuck"]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
+from coord.model.causes import Cause, Fault
 from coord.model.lag import Lag
 from coord.raft.types import NO_NODE, MemberRole
 
@@ -119,11 +120,13 @@ class NodeStatus:
     upgrade. None unless this server supports a higher level than the cluster's."""
     shortage: str = ""
     """Why this server's own store has no room for client writes, or "" if it has. The text begins
-    with "disk" or "quota"."""
+    with "disk: " or "quota: ", because releases up to 0.5.0 take the cause from there."""
     writes_refused: str = ""
-    """Why this server refuses client writes, or "" if it accepts them. The text begins with "disk"
-    or "quota". It can be empty while ``shortage`` is not, because writes continue as long as a
+    """Why this server refuses client writes, or "" if it accepts them. The text begins like that
+    of ``shortage``. It can be empty while ``shortage`` is not, because writes continue as long as a
     majority of the voters has disk space."""
+    shortage_cause: Cause = Cause.NONE
+    writes_refused_cause: Cause = Cause.NONE
     is_stuck: bool = False
     """Whether writes to the disk hang or fail."""
     directory: str = ""
@@ -193,6 +196,9 @@ def describe(node: StatusSource) -> NodeStatus:
     raft, machine = node.raft, node.store.machine
     network = node.settings.network_status()
     faults = tuple(network.get("link_faults", ()))
+    # This may measure the disk again, so it precedes the fields that report the measurement.
+    writes_allowed = node.store.writes_allowed()
+    shortage, refusal = node.store.space.fault, write_refusal(node)
     return NodeStatus(
         node=int(node.id),
         version=node.settings.version,
@@ -212,7 +218,7 @@ def describe(node: StatusSource) -> NodeStatus:
         connections=len(node.gateway.connections),
         watches=node.registry.total(),
         writes_in_flight=node.gateway.window.writes_in_flight,
-        writes_allowed=node.store.writes_allowed(),
+        writes_allowed=writes_allowed,
         applied_entries=node.driver.applied_entries,
         snapshots_taken=node.housekeeping.snapshots_taken,
         last_snapshot_error=node.housekeeping.last_error or "",
@@ -233,8 +239,10 @@ def describe(node: StatusSource) -> NodeStatus:
         leaders=tuple(node.leaders.kept),
         tls=network.get("tls"),
         pending_upgrade=node.features.pending(),
-        shortage=node.store.space.reason,
-        writes_refused=write_refusal(node),
+        shortage=shortage.text,
+        writes_refused=refusal.text,
+        shortage_cause=shortage.cause,
+        writes_refused_cause=refusal.cause,
         is_stuck=node.is_stuck,
         directory=network.get("directory", ""),
         instance=network.get("instance", ""),
@@ -249,19 +257,21 @@ def describe(node: StatusSource) -> NodeStatus:
     )
 
 
-def write_refusal(node: StatusSource) -> str:
-    """Why this server refuses its clients' writes; empty if it accepts them."""
+def write_refusal(node: StatusSource) -> Fault:
+    """Why this server refuses its clients' writes, if it does."""
     spaces = node.spaces
     if spaces.accepts_writes() and spaces.cluster_has_space:
-        return ""
+        return Fault()
     if not spaces.is_over_quota:
         # Report no shortage until a leader has reported one, because a server that has just started
         # knows nothing about the other servers' disks.
         no_majority = "disk: no majority of the voters has enough free space"
-        return no_majority if spaces.has_leader_reported else ""
+        return Fault(no_majority, Cause.DISK) if spaces.has_leader_reported else Fault()
     # The quota is exceeded. If this server's disk is full as well, ``space.reason`` mentions only
     # the disk, so a fixed text about the quota is used instead.
-    return node.store.space.reason if spaces.has_space else "quota: see storage.quota_bytes"
+    if spaces.has_space:
+        return node.store.space.fault
+    return Fault("quota: see storage.quota_bytes", Cause.QUOTA)
 
 
 def _digest(node: StatusSource) -> DigestStatus | None:

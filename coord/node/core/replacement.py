@@ -323,7 +323,8 @@ class MembershipManager:
 def _error(refusal: RaftRefusal) -> CoordError:
     if refusal.reason == "not_leader":
         return NotLeaderError("the leader has changed; try again")
-    return MembershipError(f"cannot change membership: {refusal.explanation}")
+    text = f"cannot change membership: {refusal.explanation}"
+    return MembershipError(text).because(refusal.reason)
 
 
 def _awaited(node: int, addresses: Addresses | None) -> Member:

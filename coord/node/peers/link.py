@@ -6,7 +6,8 @@ only answers control messages. The module ``transport`` decides which links to k
 The control messages are:
 
 - the *hello*, in which a server introduces itself, recognised by its key ``magic``;
-- ``{"refused": reason}``, sent before closing the connection;
+- ``{"refused": text, "cause": cause, "subject": subject}``, a ``Fault`` that is sent before closing
+  the connection. Releases up to 0.5.0 send and read only the text;
 - ``{"probe": n}``, a liveness check, which is answered by ``{"alive": n}``;
 - ``{"stopping": true}``, sent before a planned stop.
 """
@@ -19,6 +20,7 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, cast
 
+from coord.model.causes import PEER_REFUSALS, Cause, Fault
 from coord.model.errors import ProtocolError
 from coord.model.limits import MIB, PEER_FRAME_BYTES_MAX
 from coord.node.peers.codec import (
@@ -60,7 +62,7 @@ class LinkOwner(Protocol):
     def on_hello(self, link: PeerLink, hello: Hello) -> None:
         """The peer has sent its first hello or an updated one."""
 
-    def on_refused(self, link: PeerLink, reason: str) -> None:
+    def on_refused(self, link: PeerLink, refusal: Fault) -> None:
         """The peer has refused this server."""
 
     def on_alive(self, link: PeerLink) -> None:
@@ -90,6 +92,8 @@ class PeerLink(asyncio.Protocol):
         """The server ids that the peer's certificate allows it to claim; None on a plaintext
         link."""
         self.tls_error: HandshakeError | None = None
+        self.is_refused = False
+        """Whether either server has refused the other."""
         self.peer_is_stopping = False
         self.dropped = 0
         """Messages not sent because the queue was full."""
@@ -176,7 +180,8 @@ class PeerLink(asyncio.Protocol):
         if "magic" in frame:
             self._owner.on_hello(self, from_wire(frame))
         elif "refused" in frame:
-            self._owner.on_refused(self, str(frame["refused"])[:REASON_CHARS_MAX])
+            self.is_refused = True
+            self._owner.on_refused(self, _refusal_in(frame))
         elif self.hello is None:
             raise ProtocolError("the peer did not send a handshake")
         elif "probe" in frame:
@@ -226,10 +231,12 @@ class PeerLink(asyncio.Protocol):
             assert self._transport is not None
             self._transport.write(encode_control(control))
 
-    def refuse(self, reason: str) -> None:
+    def refuse(self, refusal: Fault) -> None:
         """Send the reason to the peer, then close."""
-        self.send_control({"refused": reason[:REASON_CHARS_MAX]})
-        self.close(f"refused: {reason}")
+        self.is_refused = True
+        text = refusal.text[:REASON_CHARS_MAX]
+        self.send_control({"refused": text, "cause": refusal.cause, "subject": refusal.subject})
+        self.close(f"refused: {refusal.text}")
 
     def close(self, reason: str) -> None:
         """Close after the queued bytes have been sent."""
@@ -251,6 +258,13 @@ class PeerLink(asyncio.Protocol):
             raw = self._transport.get_extra_info("socket")
             raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             self.abort(reason)
+
+
+def _refusal_in(frame: Control) -> Fault:
+    text, subject = (str(frame.get(key, ""))[:REASON_CHARS_MAX] for key in ("refused", "subject"))
+    refusal = Fault.read(text, frame.get("cause"), subject)
+    # Whatever a later release gives as the cause, the peer runs and has refused this server.
+    return refusal if refusal.cause in PEER_REFUSALS else Fault(text, Cause.PEER_REFUSED)
 
 
 def set_peer_options(raw: socket.socket) -> None:

@@ -65,6 +65,8 @@ class AdminAnswer(NamedTuple):
     code: int
     message: str
     body: list[Any]
+    cause: str = ""
+    """``CoordError.cause``. Empty up to 0.5.0."""
 
 
 class DigestSample(NamedTuple):
@@ -140,7 +142,7 @@ _SHAPES: Final[dict[int, tuple[type, ...]]] = {
     102: (int, list, bool, int, bool, bool),
     103: (int, list, bool, int),
     104: (int, int, dict),
-    105: (int, int, str, list),
+    105: (int, int, str, list, str),
     106: (int, int),
     107: (int, int, list, bool, bytes),
     108: (int,),

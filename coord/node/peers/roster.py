@@ -14,12 +14,12 @@ as the one in the log.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
+from coord.model.causes import Cause, Fault
 from coord.model.networks import is_everywhere
 from coord.model.safe_advice import rejoin_empty
 from coord.node.peers.hello import Hello
@@ -42,15 +42,15 @@ class Verdict(NamedTuple):
     """A peer's standing and, for a refusal, the reason that is sent to the peer."""
 
     standing: Standing
-    reason: str = ""
+    refusal: Fault = Fault()
 
 
 _MEMBER = Verdict(Standing.MEMBER)
 _CANDIDATE = Verdict(Standing.CANDIDATE)
 
 
-def _refused(reason: str) -> Verdict:
-    return Verdict(Standing.REFUSED, reason)
+def _refused(reason: str, cause: Cause = Cause.PEER_REFUSED, subject: str = "") -> Verdict:
+    return Verdict(Standing.REFUSED, Fault(reason, cause, subject))
 
 
 class Roster:
@@ -165,13 +165,14 @@ class Roster:
 
         These checks prevent accidents. They do not authenticate the peer.
         """
-        misfit = _misfit(own, hello)
-        if misfit:
-            return _refused(misfit)
+        if misfit := _misfit(own, hello):
+            return misfit
         if hello.feature_level < self._feature_level:
             return _refused(
                 f"server {hello.node_id} supports feature level {hello.feature_level}, but the"
-                f" cluster is at level {self._feature_level}: upgrade that server"
+                f" cluster is at level {self._feature_level}: upgrade that server",
+                Cause.TOO_OLD,
+                str(hello.node_id),
             )
         if not own.cluster_id or not hello.cluster_id:
             return self._judge_before_bootstrap(own, hello)
@@ -179,7 +180,7 @@ class Roster:
             return _MEMBER
         if hello.empty:
             return _CANDIDATE
-        return _refused(self._why_not_member(hello.node_id))
+        return _refused(self._why_not_member(hello.node_id), Cause.NOT_MEMBER)
 
     def _judge_before_bootstrap(self, own: Hello, hello: Hello) -> Verdict:
         """Judge a peer when at least one side has no cluster yet. A peer that has a cluster is
@@ -218,39 +219,26 @@ def _everybody(membership: Membership) -> tuple[Member, ...]:
     return (*membership.outgoing, *membership.members)
 
 
-def cluster_in_refusal(reason: str) -> str:
-    """Extract the peer's cluster id from its reason for refusing this server.
-
-    Returns "" unless the reason is that the two belong to different clusters. A refusal carries
-    only text, so the wording of that message in ``_misfit`` is part of the peer protocol.
-    """
-    found = re.fullmatch(r"node \d+ belongs to cluster [0-9a-f]+, node \d+ to ([0-9a-f]+)", reason)
-    return found[1] if found else ""
-
-
-def is_exclusion(reason: str) -> bool:
-    """Whether a peer has refused this server because its data directory is not a member's."""
-    is_former = re.match(r"server \d+ (was replaced:|is not a member of this cluster)", reason)
-    return bool(is_former or cluster_in_refusal(reason))
-
-
-def _misfit(own: Hello, hello: Hello) -> str:
-    """The reason why the two servers are incompatible under any membership, or "" if none."""
+def _misfit(own: Hello, hello: Hello) -> Verdict | None:
+    """The refusal if the two servers are incompatible under any membership."""
     if hello.protocol < own.protocol_min or own.protocol < hello.protocol_min:
-        return (
+        return _refused(
             f"peer protocol {hello.protocol_min}–{hello.protocol} does not overlap "
             f"{own.protocol_min}–{own.protocol} of server {own.node_id}: "
             "upgrade one version at a time"
         )
     if hello.to and hello.to != own.node_id:
-        return (
+        return _refused(
             f"server {hello.to} was dialled, but this is server {own.node_id}: check the addresses"
         )
     if hello.node_id == own.node_id:
-        return f"server id {own.node_id} is taken by the server at this address"
+        return _refused(f"server id {own.node_id} is taken by the server at this address")
     if own.cluster_id and hello.cluster_id and own.cluster_id != hello.cluster_id:
-        return (
+        # Servers up to 0.5.0 read the cluster id from this message, so its wording must stay.
+        return _refused(
             f"node {hello.node_id} belongs to cluster {hello.cluster_id.hex()}, "
-            f"node {own.node_id} to {own.cluster_id.hex()}"
+            f"node {own.node_id} to {own.cluster_id.hex()}",
+            Cause.OTHER_CLUSTER,
+            own.cluster_id.hex(),
         )
-    return ""
+    return None

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.model.causes import Cause, Fault
 from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.node.peers.hello import Hello
 from coord.node.peers.link import PeerLink
@@ -113,9 +114,10 @@ class _Dialler:
         self.task: asyncio.Task[None] | None = None
         self.hurry = asyncio.Event()
         """Set when the peer connects to this server, so that it is redialled without delay."""
-        self.last_error = ""
+        self.fault = Fault()
+        """Why the last attempt failed."""
         self.last_address = ""
-        """The address of the last attempt, to which ``last_error`` refers."""
+        """The address of the last attempt, to which ``fault`` refers."""
         self.is_down = False
         """Whether the last attempt failed to reach the peer. A failed TLS handshake does reach
         it."""
@@ -287,20 +289,13 @@ class PeerTransport:
         """The hellos of the peers that this server has dialled, members or not, sorted by id."""
         return [link.hello for _, link in sorted(self._outgoing.items()) if link.hello]
 
-    def last_errors(self) -> dict[NodeId, str]:
-        """The last known error for each peer that this server has failed to dial."""
-        return {
-            peer: dialler.last_error
-            for peer, dialler in self._diallers.items()
-            if peer not in self._outgoing and dialler.last_error
-        }
-
     def link_faults(self) -> list[LinkFault]:
         """The peers that this server fails to dial, and the members that fail to dial it."""
         own = self._own
         faults = [
-            LinkFault(own.node_id, peer, self._diallers[peer].last_address, error)
-            for peer, error in sorted(self.last_errors().items())
+            LinkFault.of(own.node_id, peer, dialler.last_address, dialler.fault)
+            for peer, dialler in sorted(self._diallers.items())
+            if peer not in self._outgoing and dialler.fault.text
         ]
         return faults + [
             LinkFault(peer, own.node_id, own.peer, NO_CONNECTION_ARRIVES)
@@ -360,10 +355,11 @@ class PeerTransport:
         link, host = PeerLink(self, peer), ""
         addresses = self._roster.addresses(peer)
         if not addresses:
-            dialler.last_error = "its peer address is not known yet"
+            dialler.fault = Fault("its peer address is not known yet", Cause.OTHER)
             dialler.is_down = True
             return False
         address = addresses[turn % len(addresses)]
+        found: list[str] = []
         try:
             host, port = split_address(address)
             found = await self._names.addresses(host, port, DIAL_TIMEOUT_S)
@@ -371,17 +367,18 @@ class PeerTransport:
                 await self._connect(link, found[turn // len(addresses) % len(found)], port)
         except HandshakeError as error:
             self._tls_failures.add(host, error)
-            dialler.last_address, dialler.last_error = address, str(error)
+            dialler.last_address, dialler.fault = address, Fault(str(error), Cause.TLS)
             dialler.is_down = False
             return False
         except (OSError, ValueError, KeyError) as error:
-            dialler.last_address, dialler.last_error = address, _dial_error(error)
+            cause = Cause.UNRESOLVED if host and not found else Cause.OTHER
+            dialler.last_address, dialler.fault = address, Fault(_dial_error(error), cause)
             dialler.is_down = True
             return False
         dialler.last_address, dialler.is_down = address, False
         await link.closed
         if link.tls_error is not None:
-            dialler.last_error = str(link.tls_error)
+            dialler.fault = Fault(str(link.tls_error), Cause.TLS)
         return link.hello is not None
 
     async def _connect(self, link: PeerLink, address: str, port: int) -> None:
@@ -414,7 +411,10 @@ class PeerTransport:
         if self._closing:
             return
         if link.dialled and hello.node_id != link.dialled:
-            link.close(f"dialled server {link.dialled}, reached server {hello.node_id}")
+            text = f"dialled server {link.dialled}, reached server {hello.node_id}"
+            link.is_refused = True
+            self._note_fault(link, Fault(text, Cause.PEER_REFUSED))
+            link.close(text)
             return
         if not self._is_certified(link, hello.node_id):
             return
@@ -422,8 +422,8 @@ class PeerTransport:
         self._roster.adopt_membership(own, hello)
         verdict = self._roster.judge(own, hello)
         if verdict.standing is Standing.REFUSED:
-            self._note_refusal(link, hello.node_id, verdict.reason)
-            link.refuse(verdict.reason)
+            self._note_refusal(link, hello.node_id, verdict.refusal)
+            link.refuse(verdict.refusal)
         elif link.dialled:
             self._admit(link, hello, self._outgoing)
         else:
@@ -436,14 +436,18 @@ class PeerTransport:
                 check_server_id(link.server_ids, peer)
         except HandshakeError as error:
             link.tls_error = error
-            link.refuse(str(error))
+            link.refuse(Fault(str(error), Cause.TLS))
             return False
         return True
 
-    def _note_refusal(self, link: PeerLink, peer: NodeId, reason: str) -> None:
-        """Log a refusal once per peer and reason, because the peer keeps redialling."""
+    def _note_fault(self, link: PeerLink, fault: Fault) -> None:
         if dialler := self._diallers.get(link.dialled):
-            dialler.last_error = reason
+            dialler.fault = fault
+
+    def _note_refusal(self, link: PeerLink, peer: NodeId, refusal: Fault) -> None:
+        """Log a refusal once per peer and reason, because the peer keeps redialling."""
+        self._note_fault(link, refusal)
+        reason = refusal.text
         if self._refusals.get(peer) == reason:
             return
         if len(self._refusals) >= HANDSHAKES_MAX:
@@ -467,7 +471,8 @@ class PeerTransport:
             old.close("superseded by a new connection")
             self._admit(link, hello, self._incoming)
         elif old in self._probed:
-            link.refuse(f"another connection from server {hello.node_id} is being checked")
+            text = f"another connection from server {hello.node_id} is being checked"
+            link.refuse(Fault(text, Cause.PEER_REFUSED))
         else:
             deadline = asyncio.get_running_loop().call_later(
                 PROBE_TIMEOUT_S, self._on_probe_unanswered, old
@@ -488,7 +493,8 @@ class PeerTransport:
             " or was a data directory copied?",
             extra={"peer": hello.node_id, "first": link.address, "second": second.address},
         )
-        second.refuse(f"server {hello.node_id} is already connected from {link.address}")
+        text = f"server {hello.node_id} is already connected from {link.address}"
+        second.refuse(Fault(text, Cause.PEER_REFUSED))
 
     def _on_probe_unanswered(self, old: PeerLink) -> None:
         assert old.hello is not None
@@ -502,7 +508,7 @@ class PeerTransport:
         own = self.own
         verdict = self._roster.judge(own, hello)
         if verdict.standing is Standing.REFUSED:
-            link.refuse(verdict.reason)
+            link.refuse(verdict.refusal)
             return
         timer = self._handshakes.pop(link, None)
         if timer is not None:
@@ -518,7 +524,7 @@ class PeerTransport:
         self._dial_targets()
         dialler = self._diallers.get(peer)
         if dialler is not None:
-            dialler.last_error = ""
+            dialler.fault = Fault()
             if not link.dialled:
                 dialler.hurry.set()
         log.debug(
@@ -539,14 +545,14 @@ class PeerTransport:
         self._roster.note_address(hello.node_id, hello.peer)
         self._review(link, report_always=True)
 
-    def on_refused(self, link: PeerLink, reason: str) -> None:
+    def on_refused(self, link: PeerLink, refusal: Fault) -> None:
         """Handle a peer's refusal of this server. The reason is kept for ``coord status``, because
         an operator has to correct the cause."""
-        dialler = self._diallers.get(link.dialled)
+        dialler, reason = self._diallers.get(link.dialled), refusal.text
         if dialler is not None:
-            if dialler.last_error != reason:
+            if dialler.fault != refusal:
                 log.warning("refused by peer", extra={"peer": link.dialled, "reason": reason})
-            dialler.last_error = reason
+            dialler.fault = refusal
         link.close(f"refused by the peer: {reason}")
 
     def on_batch(self, link: PeerLink, messages: list[Any]) -> None:
@@ -563,9 +569,9 @@ class PeerTransport:
         if link.tls_error is not None:
             self._tls_failures.add(link.address.rpartition(":")[0], link.tls_error)
         if link.hello is None:
-            dialler = self._diallers.get(link.dialled)
-            if dialler is not None and link.tls_error is None and not reason.startswith("refused"):
-                dialler.last_error = f"connected, but received no peer handshake ({reason})"
+            if link.tls_error is None and not link.is_refused:
+                text = f"connected, but received no peer handshake ({reason})"
+                self._note_fault(link, Fault(text, Cause.OTHER))
             return
         self._forget(link, link.hello.node_id, reason)
         # Cancel the probe even if the same process has replaced this link. Otherwise the timer
@@ -612,7 +618,7 @@ class PeerTransport:
         assert link.hello is not None
         verdict = self._roster.judge(self.own, link.hello)
         if verdict.standing is Standing.REFUSED:
-            link.refuse(verdict.reason)
+            link.refuse(verdict.refusal)
             return
         changed = link.standing is not verdict.standing
         link.standing = verdict.standing

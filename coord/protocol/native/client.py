@@ -54,6 +54,8 @@ class Reply(NamedTuple):
             if not isinstance(codes, list | tuple) or not all(type(code) is int for code in codes):
                 return ProtocolError("the server sent malformed transaction results")
             error.results = tuple(codes)
+        elif len(self.body) > 1 and isinstance(self.body[1], str):
+            error.cause = self.body[1]
         error.args = (describe(error),)
         return error
 

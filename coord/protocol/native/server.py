@@ -302,12 +302,15 @@ class NativeCodec:
     ) -> bytes:
         """Frame of a refusal: [xid, code, revision, message, detail].
 
-        A TransactionError's detail is the list of its operations' codes.
+        A TransactionError's detail is the list of its operations' codes. Any other error's is its
+        cause, if it has one.
         """
         if isinstance(error, CoordError):
             message = message or str(error)
             if detail is None and isinstance(error, TransactionError):
                 detail = error.results
+            elif detail is None and error.cause:
+                detail = error.cause
             error = error.code
         assert error != 0, "0 is success"
         return _framed(_pack((xid, error, revision, message, detail)))

@@ -139,7 +139,8 @@ async def _require_login(request: web.Request, handler: Handler) -> web.StreamRe
             return refusal(error)
         if is_anonymous(proven):
             node = request.app[SERVICES].node
-            return refusal(AuthFailedError(node.settings.login_refusal(node.accounts, proven)))
+            denial = node.settings.login_refusal(node.accounts, proven)
+            return refusal(AuthFailedError(str(denial)))
     return await handler(request)
 
 

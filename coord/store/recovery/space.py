@@ -18,6 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
+from coord.model.causes import Cause, Fault
 from coord.model.limits import MIB, REDO_HALF_BYTES
 from coord.store.engine.durability import allocate
 
@@ -140,6 +141,13 @@ class SpaceGuard:
         ):
             self.look()
         return not self.reason
+
+    @property
+    def fault(self) -> Fault:
+        """``reason`` with its cause."""
+        if not self.reason:
+            return Fault()
+        return Fault(self.reason, Cause.DISK if self.disk_is_short else Cause.QUOTA)
 
     def would_allow_writes_without(self, tree_bytes: int) -> bool:
         """Whether writes would be allowed if the tree lost ``tree_bytes`` of history.

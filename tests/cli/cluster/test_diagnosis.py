@@ -10,6 +10,7 @@ import pytest
 from coord.cli.cluster import upgrade_report
 from coord.cli.common.ask import Answer
 from coord.model.caught_up import unconfirmed_commit
+from coord.model.causes import Cause
 from coord.model.diagnosis import Diagnosis, diagnose, seats_of
 from coord.model.status_views import NodeView
 
@@ -31,8 +32,9 @@ def _up(node: int, *, cut_off: tuple[int, ...] = (), **fields: Any) -> NodeView:
     return NodeView.of(Answer(f"h{node}:2181", (told,)))
 
 
-def _down(node: int, why: str = "Connection refused") -> NodeView:
-    return NodeView.of(Answer(f"h{node}:2181", None, why))
+def _down(node: int, why: str = "") -> NodeView:
+    cause = Cause.OTHER if why else Cause.CONNECTION_REFUSED
+    return NodeView.of(Answer(f"h{node}:2181", None, why or "Connection refused", cause))
 
 
 def _text(found: Diagnosis) -> str:
@@ -408,10 +410,11 @@ def test_an_observer_does_not_endanger_the_quorum(state, ending):
     assert "stop" not in _text(found)
 
 
-@pytest.mark.parametrize("why", ["wrong user name or password", "the token has expired"])
-def test_a_refused_login_is_not_an_outage(why):
+def test_a_refused_login_is_not_an_outage():
     """The advice used to be to start the servers."""
-    assert diagnose([_down(1, why)]).headline == "the servers refused the login"
+    view = NodeView("h1:2181", error="the token has expired", cause=Cause.LOGIN_REFUSED)
+
+    assert diagnose([view]).headline == "the servers refused the login"
 
 
 @pytest.mark.parametrize("is_silent", [True, False])

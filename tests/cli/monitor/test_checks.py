@@ -7,6 +7,7 @@ import pytest
 from coord.cli.cluster import tls_report
 from coord.cli.monitor.checks import CHECKS, CRITICAL, DAY_MS, NOT_CHECKED, OK, WARNING, examine
 from coord.cli.monitor.reports import Report
+from coord.model.causes import Cause
 from tests.cli.monitor.reports import (
     BOUNDS,
     GIB,
@@ -233,7 +234,9 @@ def test_a_dead_member_is_a_finding_and_passes_nothing():
     """Every check of a server names it as not checked."""
     up = [report(n, status_of(n, down=[3])) for n in (1, 2)]
 
-    results = examine([*up, Report("n3:2181", 3, error="Connection refused")])
+    results = examine(
+        [*up, Report("n3:2181", 3, error="Connection refused", cause=Cause.CONNECTION_REFUSED)]
+    )
 
     assert [it.level for it in results.pop("members")] == [WARNING]
     del results["voters"]
@@ -243,7 +246,7 @@ def test_a_dead_member_is_a_finding_and_passes_nothing():
 
 def test_a_frozen_member_is_a_finding():
     """Its peer connections are still open, which once made it look merely unreachable from here."""
-    frozen = Report("n3:2181", 3, error="no answer", via="n1:2181", has_timed_out=True)
+    frozen = Report("n3:2181", 3, error="no answer", via="n1:2181", cause=Cause.TIMEOUT)
 
     results = examine([report(1), report(2), frozen])["members"]
 
@@ -254,7 +257,7 @@ def test_a_frozen_member_is_a_finding():
 
 def test_nothing_passes_without_an_answer():
     """An unreachable cluster is critical, and all else is not checked."""
-    results = examine([Report("a:1", error="Connection refused")])
+    results = examine([Report("a:1", error="Connection refused", cause=Cause.CONNECTION_REFUSED)])
 
     assert [it.level for it in results.pop("members")] == [CRITICAL]
     assert {it.level for each in results.values() for it in each} == {NOT_CHECKED}

@@ -8,6 +8,7 @@ from rich.cells import cell_len
 from coord.cli.monitor.layout import lines_of
 from coord.cli.monitor.rates import frame_of
 from coord.cli.monitor.reports import Report
+from coord.model.causes import Cause
 from tests.cli.monitor.reports import BOUNDS, NOW_MS, old, report, status_of
 
 
@@ -49,7 +50,7 @@ def test_a_restarted_server_has_no_rates(uptime_before_ms):
 
 def test_old_and_dead_servers_show_what_is_known():
     """An unknown rate is not shown as zero."""
-    dead = Report("n3:2181", 3, error="Connection refused")
+    dead = Report("n3:2181", 3, error="Connection refused", cause=Cause.CONNECTION_REFUSED)
     now = [old(n, uptime_ms=62_000, applied=120, commit=120, down=[3]) for n in (1, 2)]
 
     lines = lines_of(frame_of([old(1), old(2), dead], [*now, dead], NOW_MS))

@@ -30,6 +30,7 @@ SAMPLES: list[PeerMessage] = [
     SessionHeartbeatsConfirmed(3, [2], has_space=False),
     AdminCall(1, 220, {"a": 1}),
     AdminAnswer(1, -101, "gone", []),
+    AdminAnswer(1, -1, "not yet", [], "learner_behind"),
     DigestSample(4096, 2**64 - 1),
     Ping(1, 2, [[2, 1, 60_000, 0]], True, b"padding"),
     Pong(1),

@@ -7,6 +7,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from coord.model.causes import Cause, Fault
 from coord.model.errors import ProtocolError
 from coord.node.peers import hello as peer_hello
 from coord.node.peers.hello import Hello
@@ -105,7 +106,8 @@ def test_everybody_else_is_refused_with_a_reason(peer: Hello, complaint: str) ->
     verdict = roster(1, 2, 3).judge(hello(1), peer)
 
     assert verdict.standing is Standing.REFUSED
-    assert complaint in verdict.reason
+    assert complaint in verdict.refusal.text
+    assert Fault.read(verdict.refusal.text) == verdict.refusal, "released servers read the text"
 
 
 @pytest.mark.parametrize(
@@ -294,5 +296,8 @@ def test_a_server_below_the_feature_level_is_refused():
     old = made.judge(hello(1), hello(2, feature_level=1))
 
     assert old.standing is Standing.REFUSED
-    assert "upgrade that server" in old.reason
+    assert "upgrade that server" in old.refusal.text
+    assert (
+        old.refusal == Fault.read(old.refusal.text) == Fault(old.refusal.text, Cause.TOO_OLD, "2")
+    )
     assert made.judge(hello(1), hello(2, feature_level=2)).standing is Standing.MEMBER

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from coord.model.causes import Cause, Fault
 from coord.model.safe_advice import rejoin_empty
 from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.node.peers import transport as module
@@ -20,7 +21,7 @@ from coord.node.peers.hello import HELLO_BYTES_MAX, Hello
 from coord.node.peers.link import QUEUE_MESSAGES_MAX
 from coord.node.peers.messages import DigestSample, Forward
 from coord.node.peers.names import PeerNames
-from coord.node.peers.roster import Roster
+from coord.node.peers.roster import Roster, Standing, Verdict
 from coord.node.peers.transport import (
     DIAL_DELAY_MS_MAX,
     DIAL_DELAY_MS_MIN,
@@ -333,8 +334,8 @@ async def test_a_slow_name_server_keeps_nobody_out(
     both = members((1, 10, first.address), (2, 20, f"peer.test:{port}"))
     first.transport.set_members(both)
     second.transport.set_members(both)
-    while "not resolved" not in first.transport.last_errors().get(NodeId(2), ""):
-        await asyncio.sleep(0.01)
+    await until(lambda: any("not resolved" in it.error for it in first.transport.link_faults()))
+    assert first.transport.link_faults()[0].cause is Cause.UNRESOLVED
     monkeypatch.setattr(module, "DIAL_TIMEOUT_S", 1.0)
     answer.set()
     await first.until(lambda: first.transport.connected() == (2,))
@@ -346,11 +347,36 @@ async def test_the_address_of_a_link_keeps_its_interface() -> None:
     assert found == "fe80::1%lo"
 
 
-async def test_a_malformed_name_is_diagnosed_as_a_name():
+async def test_a_malformed_name_is_diagnosed_as_a_name(start):
     """Python's own error speaks of a codec."""
-    with pytest.raises(OSError, match="not valid") as caught:
-        await PeerNames().addresses("127.0.0..2", 2281, 30)
-    assert LinkFault(1, 2, "127.0.0..2:2281", str(caught.value)).is_unresolved
+    first = await start(1)
+    first.transport.set_members(members((1, 10, first.address), (2, 20, "127.0.0..2:2281")))
+
+    (fault,) = await until(first.transport.link_faults)
+
+    assert "not valid" in fault.error
+    assert fault.cause is Cause.UNRESOLVED
+
+
+@pytest.mark.parametrize(
+    ("sent", "cause", "subject"),
+    [
+        (Fault("reworded", Cause.OTHER_CLUSTER, "0a1b"), Cause.OTHER_CLUSTER, "0a1b"),
+        (Fault("TLS", Cause.NOT_MEMBER), Cause.NOT_MEMBER, ""),
+        (Fault("something new", "invented_later", "x"), Cause.PEER_REFUSED, ""),
+        (Fault("node 1 belongs to cluster 0a, node 2 to 1b"), Cause.OTHER_CLUSTER, "1b"),
+    ],
+)
+async def test_a_refusal_carries_its_cause(start, monkeypatch, sent, cause, subject):
+    """The last case is that of releases up to 0.5.0, which send none."""
+    first, second = await start(1), await start(2)
+    monkeypatch.setattr(second.roster, "judge", lambda *_: Verdict(Standing.REFUSED, sent))
+    first.transport.set_members(members((1, 10, first.address), (2, 20, second.address)))
+
+    (fault,) = await until(first.transport.link_faults)
+
+    assert fault == LinkFault(1, 2, second.address, sent.text, cause, subject)
+    assert fault.is_refusal
 
 
 async def test_a_removed_member_loses_its_links(start: Start) -> None:

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import math
 
+from coord.model.causes import Cause
 from coord.model.errors import (
     CoordError,
     NoAuthError,
@@ -59,7 +60,8 @@ async def request_run(directory: Directory, timeout_s: float | None) -> RunRecor
         reason = "an earlier run is still active"
     else:
         reason = "check that one is running the job, with a release later than 0.5.0"
-    raise OperationTimeoutError(f"{text}, so the request was withdrawn: {reason}", definite=True)
+    text += f", so the request was withdrawn: {reason}"
+    raise OperationTimeoutError(text, definite=True).because(Cause.WITHDRAWN)
 
 
 class _Request:

@@ -25,7 +25,6 @@ from coord.model.errors import (
     BadArgumentsError,
     CoordError,
     LimitError,
-    NoAuthError,
     NotReadyError,
     SessionExpiredError,
     SessionMovedError,
@@ -128,7 +127,7 @@ class Attachments:
             refusal = self._settings.login_refusal(
                 self._store.machine.accounts, conn.identities or ()
             )
-            self._replies.refuse(conn, xid, NoAuthError(refusal))
+            self._replies.refuse(conn, xid, refusal)
             return
         conn.begin_handshake()
         if conn.is_zookeeper:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from aiohttp import web
 
 from coord.model import requests as rq
+from coord.model.causes import Cause
 from coord.model.decoding import unpacker_of
 from coord.model.errors import (
     BadArgumentsError,
@@ -203,7 +204,7 @@ async def _plan(call: Call, caller: Caller, wanted: _Wanted) -> tuple[Past, Plan
         raise LimitError(
             f"the sequence counters would advance by more than {writes.MANY_COUNTER_STEPS:,};"
             " set skip_counters, or use `coord revert`"
-        )
+        ).because(Cause.SEQUENCE_COUNTERS)
     return past, plan
 
 

@@ -104,6 +104,8 @@ def refusal(error: CoordError) -> web.Response:
     known = (_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
     status = next(known, HTTPStatus.INTERNAL_SERVER_ERROR)
     more: dict[str, Any] = {"code": word_of(type(error)), "definite": error.definite}
+    if error.cause:
+        more["cause"] = error.cause
     if isinstance(error, TransactionError):
         more["results"] = [{"code": word_of_code(code)} for code in error.results]
     answer = problem(status, describe(error) or word_of(type(error)), **more)

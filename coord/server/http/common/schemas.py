@@ -93,7 +93,7 @@ COMPONENTS: Final[dict[str, Schema]] = {
             "status": INTEGER,
             "detail": TEXT,
         },
-        {"code": TEXT, "definite": FLAG, "results": array(obj({"code": TEXT}))},
+        {"code": TEXT, "cause": TEXT, "definite": FLAG, "results": array(obj({"code": TEXT}))},
     ),
 }  # fmt: skip
 HISTORY_REACH: Final = or_null(obj({"revision": REVISION, "wall_ms": or_null(MILLISECONDS)}))

@@ -6,6 +6,7 @@ import os
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from coord.model.causes import Cause
 from coord.model.status_views import disk_alarms, is_short_alone
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server import output
@@ -57,7 +58,7 @@ def report(node: NodeAccess) -> dict[str, Any]:
         "leader": int(state.leader),
         "speeds": None if speeds is None else asdict(speeds),
         "stopping": _is_about_to_stop(node),
-        "shortage": node.shortage().partition(":")[0],
+        "shortage": node.shortage().cause,
     }
 
 
@@ -123,7 +124,7 @@ def _digest(state: Condition) -> Check:
 def _disk(node: NodeAccess, state: Condition) -> Check:
     shortage, refusal = node.shortage(), node.write_refusal()
     # In an idle cluster, only the test write finds a stuck disk. No test follows it on a full one.
-    speeds = None if shortage.startswith("disk") else node.speeds()
+    speeds = None if shortage.cause is Cause.DISK else node.speeds()
     is_stuck = state.is_stuck or (speeds is not None and speeds.sync_ms > state.lag.limit_ms)
     alarms = disk_alarms(shortage, refusal, "the data directory", is_stuck=is_stuck)
     says = "; ".join(f"{alarm.text}; {alarm.remedy}" for alarm in alarms)

@@ -19,6 +19,7 @@ from coord.cli.common.ask import Answer
 from coord.cli.monitor import checks
 from coord.cli.monitor.reports import Report
 from coord.model import requests
+from coord.model.causes import Cause, Fault
 from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault, NodeView
 from coord.node.access import NodeAccess
 from coord.raft.types import Member, MemberRole
@@ -71,7 +72,8 @@ class Scene:
         second, third = (it for it in trio.servers if it is not trio.leader)
         ids = {"leader": trio.leader.id, "second": second.id, "third": third.id}
         cause = mistake.cause.format(**ids)
-        faults = [LinkFault(ids[a], ids[b], f"h{ids[b]}:2281", cause) for a, b in mistake.links]
+        fault = Fault.read(cause)
+        faults = [LinkFault.of(ids[a], ids[b], f"h{ids[b]}:2281", fault) for a, b in mistake.links]
         self.third = third.id
         self.details = [f"at {it.address}: {cause}" for it in faults] or [cause.partition(": ")[2]]
         if any("leader" in link for link in mistake.links):
@@ -84,7 +86,7 @@ class Scene:
         logs = []
         for server in trio.servers:
             own = [it for it in faults if it.source == server.id] + [
-                replace(it, error=NO_CONNECTION_ARRIVES)
+                LinkFault(it.source, it.target, it.address, NO_CONNECTION_ARRIVES)
                 for it in faults
                 if it.target == server.id and mistake.links != BOTH_WAYS
             ]
@@ -202,7 +204,11 @@ async def test_the_faulty_server_counts_one_end_of_each_link(api, monkeypatch, l
         return own | {"node": server, "members": seats, "uptime_ms": 60_000, **fields}
 
     async def statuses(_caller):
-        broken = [LinkFault(1, n, "", "TLS handshake failed") for n in (2, 3) if n not in linked]
+        broken = [
+            LinkFault(1, n, "", "TLS handshake failed", Cause.TLS)
+            for n in (2, 3)
+            if n not in linked
+        ]
         first = told(1, (1, *linked), link_faults=list(map(asdict, broken)))
         return {1: first} | {n: told(n, (1, 2, 3), leader=3) for n in linked}
 

@@ -107,7 +107,7 @@ def test_a_full_disk_is_a_remark(monkeypatch: pytest.MonkeyPatch, kind: str, oth
 
     monkeypatch.setattr(type(single.store), "writes_allowed", lambda _: False)
     monkeypatch.setattr(single.store.space, "is_over_quota", lambda: kind == "quota")
-    single.store.space.reason = f"{kind}: figures"
+    single.store.space.reason, single.store.space.disk_is_short = "figures", kind == "disk"
 
     assert not not_ok(single)
     says = readiness(NodeAccess(single.node))[-1].says

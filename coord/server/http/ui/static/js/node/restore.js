@@ -126,7 +126,7 @@ class RestoreDialog {
         : visit.get(this.url, query, { patienceMs: PATIENCE_MS }));
       if (!plan.exposures) throw new Problem("The server runs an older release than this page. Reload the page.");
     } catch (problem) {
-      if (problem.message.includes("skip_counters")) this.options.skip_counters.hidden = false;
+      if (problem.more?.cause === "sequence_counters") this.options.skip_counters.hidden = false;
       // The dialog holds a copy of the file, so trying again would repeat a mistake in it.
       const isMistake = this.file && problem.status === 400;
       if (isMistake) problem.message += ". Correct the file, close this dialog, and load it again.";

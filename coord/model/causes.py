@@ -1,0 +1,124 @@
+"""The causes of faults, which decide the advice, so that messages can be reworded freely.
+
+A server sends a cause beside each message. Releases up to 0.5.0 send only the message, and
+``Fault.read`` is the one place that derives a cause from it.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from coord.model.errors import CoordError
+
+
+class Cause(StrEnum):
+    """The values are sent to peers and clients, so they must never change."""
+
+    NONE = ""
+    """There is no fault."""
+    OTHER = "other"
+    """There is a fault, but no specific advice for it."""
+
+    # The network
+    CONNECTION_REFUSED = "connection_refused"
+    TIMEOUT = "timeout"
+    UNRESOLVED = "unresolved"
+
+    # TLS. The last three equal the labels of ``HandshakeError``.
+    TLS = "tls"
+    CLOSED_AFTER_HANDSHAKE = "closed_after_handshake"
+    REVOKED = "revoked"
+    UNKNOWN_CA = "unknown_ca"
+    EXPIRED = "expired"
+
+    # Logins
+    LOGIN_REQUIRED = "login_required"
+    LOGIN_REFUSED = "login_refused"
+    NO_USERS = "no_users"
+    """A login is required, but no user exists."""
+    CERTIFICATE_WITHOUT_USER = "certificate_without_user"
+
+    # One server refuses another.
+    PEER_REFUSED = "peer_refused"
+    TOO_OLD = "too_old"
+    """The subject is the id of the server that lacks the cluster's feature level."""
+    OTHER_CLUSTER = "other_cluster"
+    """The subject is the cluster id of the server that refuses."""
+    NOT_MEMBER = "not_member"
+    """The server has been removed or replaced."""
+
+    # Space
+    DISK = "disk"
+    QUOTA = "quota"
+
+    # Refused membership changes. These equal the reasons of ``RaftRefusal``.
+    LEARNER_BEHIND = "learner_behind"
+    CHANGE_IN_PROGRESS = "change_in_progress"
+    TERM_NOT_COMMITTED = "term_not_committed"
+    TOO_FEW_ALIVE = "too_few_alive"
+
+    # Other requests
+    NO_INHERITED_ACLS = "no_inherited_acls"
+    """The server runs 0.1.0, which does not know the ACL scheme for inheritance."""
+    SEQUENCE_COUNTERS = "sequence_counters"
+    """A revert would advance the sequence counters too far."""
+    WITHDRAWN = "withdrawn"
+    """A request timed out, and the cluster has confirmed that it will not be carried out."""
+
+
+PEER_REFUSALS: Final = frozenset(
+    {Cause.TLS, Cause.PEER_REFUSED, Cause.TOO_OLD, Cause.OTHER_CLUSTER, Cause.NOT_MEMBER}
+)
+"""The faults of a peer link which show that a server runs at the other end."""
+_BY_VALUE: Final = {cause.value: cause for cause in Cause if cause}
+_RELEASED_MESSAGES: Final = tuple(
+    (cause, re.compile(pattern))
+    for cause, pattern in (
+        (Cause.NO_INHERITED_ACLS, r"one of auth, digest, ip, world, x509"),
+        (Cause.NO_USERS, r"authentication required, but no user exists yet"),
+        (Cause.LEARNER_BEHIND, r"\(learner_behind\)"),
+        (Cause.CHANGE_IN_PROGRESS, r"\(change_in_progress\)"),
+        (Cause.TERM_NOT_COMMITTED, r"\(term_not_committed\)"),
+        (Cause.TOO_FEW_ALIVE, r"\(too_few_alive\)"),
+        (Cause.DISK, r"^disk\b"),
+        (Cause.QUOTA, r"^quota\b"),
+        (Cause.TOO_OLD, r"^server (\d+) supports feature level \d+, but the cluster is at level"),
+        (Cause.OTHER_CLUSTER, r"^node \d+ belongs to cluster [0-9a-f]+, node \d+ to ([0-9a-f]+)$"),
+        (Cause.NOT_MEMBER, r"^(?:server|node) \d+ (?:was replaced:|is not a member of this)"),
+        (Cause.TLS, r"TLS"),
+        (Cause.PEER_REFUSED, r"peer protocol|(?:server|node) (?:id )?\d"),
+        (Cause.UNRESOLVED, r"Name or service|resol(?:ution|ve)|[Nn]o address|nodename nor"),
+    )
+)
+"""The messages of releases 0.1.0 to 0.5.0. The first match counts, and its group is the subject."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A message for people, and its cause for programs. ``Fault()`` means that nothing is wrong."""
+
+    text: str = ""
+    cause: Cause = Cause.NONE
+    subject: str = ""
+    """The server or cluster that the fault is about, for the causes that define one."""
+
+    @classmethod
+    def read(cls, text: str, cause: object = None, subject: object = None) -> Fault:
+        """Read what another process has sent.
+
+        A cause that only a later release knows is treated like a missing one.
+        """
+        if isinstance(cause, str) and cause in _BY_VALUE:
+            return cls(text, _BY_VALUE[cause], subject if isinstance(subject, str) else "")
+        for known, pattern in _RELEASED_MESSAGES:
+            if found := pattern.search(text):
+                return cls(text, known, found[1] if pattern.groups else "")
+        return cls(text, Cause.OTHER if text else Cause.NONE)
+
+
+def cause_of_error(error: CoordError) -> Cause:
+    """The cause of an error, which may have come from a server of any release."""
+    return Fault.read(str(error), error.cause).cause
