@@ -3,30 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sys
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
+from dataclasses import dataclass
 from typing import Any
 
 import click
 
 from coord.cli.cluster import tls_report, upgrade_report
-from coord.cli.common import ask, context, exits, output, relay
+from coord.cli.cluster.poller import PATIENCE_S, Poller
+from coord.cli.common import ask, context, exits, output
 from coord.cli.common.arguments import DurationType
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
-from coord.model import caught_up, diagnosis, fault_tolerance, requests, status_views
+from coord.model import diagnosis, fault_tolerance, requests, status_views
 from coord.model.diagnosis import Diagnosis
-from coord.model.networks import is_everywhere
 from coord.model.status_views import NodeView
 from coord.model.status_wait import StatusWait
 from coord.model.text import printable, servers_listed
 
-PATIENCE_S = 2.0
-"""How long one node may be silent before it counts as down; the whole command has --timeout."""
 _DIGEST_PAUSE_S = 0.1
 _WAIT_PAUSE_S = 0.25
 
@@ -37,44 +35,10 @@ async def gather(target: Target, op: int) -> list[ask.Answer]:
     Raises ConfigError if they belong to different clusters, except for STATUS, whose answers are
     needed to diagnose that.
     """
-    answers = await _statuses(target)
-    if op != requests.STATUS:
-        return await _ask_again(target, answers, op)
-    commit = caught_up.unconfirmed_commit([NodeView.of(answer) for answer in answers])
-    if commit is None:
-        return answers
-    await asyncio.sleep(caught_up.CONFIRM_S)
-    return [
-        replace(it, body=({**it.body[0], "earlier_commit": commit},)) if it.body else it
-        for it in await _statuses(target)
-    ]
-
-
-async def _statuses(target: Target) -> list[ask.Answer]:
-    patience = min(target.timeout_s, PATIENCE_S)
-    answers_of = partial(
-        ask.answers_of,
-        timeout_s=patience,
-        auth=target.auth,
-        tls=target.tls,
-        arguments={"history": True, "subjects": True},
-    )
-    named = ask.addresses_of(target.hosts)
-    answers = await answers_of(named, requests.STATUS)
-    views = [NodeView.of(answer) for answer in answers]
-    # A server without data may have been given the id of a member that runs elsewhere.
-    known_ids = {view.id for view in views if view.members}
-    others = {
-        member.client: member.id
-        for member in status_views.members_of(views) or status_views.contacts(views)
-        if member.id not in known_ids
-        and member.client not in ("", *named)
-        and not is_everywhere(member.client)
-    }
-    direct = await answers_of(list(others), requests.STATUS)
-    found = await relay.completed(target, answers, direct, patience)
-    answered = status_views.by_id(views)
-    return answers + [it for it in found if it.body or others[it.address] not in answered]
+    arguments = {"history": True, "subjects": True}
+    with contextlib.closing(Poller(target, requests.STATUS, arguments)) as poller:
+        answers = [report.answer for report in await poller.poll_addresses()]
+    return answers if op == requests.STATUS else await _ask_again(target, answers, op)
 
 
 async def _ask_again(target: Target, answers: Sequence[ask.Answer], op: int) -> list[ask.Answer]:

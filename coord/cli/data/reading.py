@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
-from coord.cli.cluster.status import PATIENCE_S
+from coord.cli.cluster.poller import PATIENCE_S
 from coord.cli.common import ask, context
 from coord.cli.common.context import Target
 from coord.model import diagnosis, requests, status_views

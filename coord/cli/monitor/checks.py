@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from coord.cli.cluster import tls_report, upgrade_report
+from coord.cli.cluster.reports import NOT_JOINED, Report
 from coord.cli.common.output import elapsed, moment, size
 from coord.cli.monitor import kerberos_report, loopback_report
-from coord.cli.monitor.reports import NOT_JOINED, Report
 from coord.config import comparison
 from coord.model import diagnosis, status_views
 from coord.model.histogram import quantile

@@ -14,12 +14,12 @@ from typing import Final
 
 import click
 
+from coord.cli.cluster.poller import Poller
+from coord.cli.cluster.reports import Report
 from coord.cli.common import context, exits, output
 from coord.cli.common.context import Opener, Target
 from coord.cli.monitor import checks
 from coord.cli.monitor.checks import CRITICAL, LEVELS, NOT_CHECKED, OK, WARNING, Result
-from coord.cli.monitor.poller import Poller
-from coord.cli.monitor.reports import Report
 from coord.model.errors import CoordError
 from coord.model.requests import DIAGNOSTICS
 from coord.model.text import printable, servers_listed

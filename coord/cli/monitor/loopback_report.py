@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coord.cli.monitor.reports import Report
+from coord.cli.cluster.reports import Report
 from coord.model.networks import ip_of, is_loopback
 
 _REMEDY: Final = (

@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
+from coord.cli.cluster.reports import Report
 from coord.cli.common.output import session_name
 from coord.cli.monitor import checks
-from coord.cli.monitor.reports import Report
 from coord.model.histogram import quantile
 
 ROWS_MAX: Final = 50

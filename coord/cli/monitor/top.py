@@ -12,12 +12,12 @@ from itertools import count as counting
 
 import click
 
+from coord.cli.cluster.poller import Poller
+from coord.cli.cluster.reports import Report
 from coord.cli.common import context, output
 from coord.cli.common.arguments import DurationType
 from coord.cli.common.context import Target
 from coord.cli.monitor import checks, layout, rates
-from coord.cli.monitor.poller import Poller
-from coord.cli.monitor.reports import Report
 from coord.cli.monitor.screen import Screen
 from coord.model.errors import ConnectionLostError
 from coord.model.requests import ACTIVITY

@@ -14,6 +14,7 @@ from coord.cli.common.ask import Answer
 from coord.cli.root import root
 from coord.model import requests
 from coord.model.diagnosis import seats_of
+from coord.model.errors import ConnectionLostError
 from coord.model.fault_tolerance import Seat
 from coord.model.status_views import NodeView
 
@@ -86,12 +87,12 @@ def test_json_holds_whatever_a_node_says() -> None:
 def test_commands_refuse_hosts_of_different_clusters(command, monkeypatch):
     """They name each host's cluster and send nothing but status requests."""
 
-    async def answer(address, op, *_args, **_kwargs):
+    async def answer(channel, op, *_args, **_kwargs):
         assert op == requests.STATUS
-        node = int(address[1])
+        node = int(channel.address[1])
         return ({"node": node, "cluster": f"c{node}", "members": [{"id": 1}, {"id": 2}]},)
 
-    monkeypatch.setattr("coord.cli.common.ask.ask", answer)
+    monkeypatch.setattr(ask.Channel, "ask", answer)
     done = CliRunner().invoke(root, [*command.split(), "--hosts", "h1:1,h2:1"])
     assert done.exit_code == (69 if command == "status" else 78), done.output
     assert "h1:1 belongs to cluster c1" in done.output
@@ -104,12 +105,12 @@ def _status_of_cluster(monkeypatch, fields_at, *words, voters=3):
     members = [{"id": n, "role": role, "client": f"h{n}:1"} for n, role in roles.items()]
     rounds = {n: count() for n in (1, 2, 3)}
 
-    async def answer_of(address, *_, **__):
-        node = int(address[1])
+    async def answer(channel, *_, **__):
+        node = int(channel.address[1])
         fields = {"node": node, "members": members, "leader": 1, "role": "leader"}
-        return Answer(address, (fields | fields_at(node, next(rounds[node])),))
+        return (fields | fields_at(node, next(rounds[node])),)
 
-    monkeypatch.setattr(ask, "answer_of", answer_of)
+    monkeypatch.setattr(ask.Channel, "ask", answer)
     done = CliRunner().invoke(root, ["status", "--hosts", "h1:1", "--json", *words])
     return done, next(rounds[3])
 
@@ -172,15 +173,16 @@ def _digest_of_cluster(monkeypatch, answers, size=3):
     members = [{"id": n, "role": "voter", "client": f"h{n}:1"} for n in range(1, size + 1)]
     remaining = {f"h{n}:1": list(each) for n, each in answers.items()}
 
-    async def answer_of(address, op, *_, **__):
+    async def answer(channel, op, *_, **__):
+        address = channel.address
         if address not in remaining:
-            return Answer(address, None, "refused")
+            raise ConnectionLostError("refused", definite=True)
         if op == requests.STATUS:
-            return Answer(address, ({"node": int(address[1]), "members": members},))
+            return ({"node": int(address[1]), "members": members},)
         left = remaining[address]
-        return Answer(address, (*(left.pop(0) if len(left) > 1 else left[0]), []))
+        return (*(left.pop(0) if len(left) > 1 else left[0]), [])
 
-    monkeypatch.setattr(ask, "answer_of", answer_of)
+    monkeypatch.setattr(ask.Channel, "ask", answer)
     timeout = "30" if any(len(each) > 1 for each in answers.values()) else "0.2"
     return CliRunner().invoke(root, ["digest", "--hosts", "h1:1", "--timeout", timeout, "--json"])
 

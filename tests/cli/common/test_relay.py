@@ -2,33 +2,53 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+
 import pytest
 
-from coord.cli.common import ask, relay
+from coord.cli.cluster.poller import Poller
+from coord.cli.cluster.status import gather
+from coord.cli.common.ask import Channel
 from coord.cli.common.context import Target
+from coord.model.causes import Cause
+from coord.model.diagnosis import diagnose
 from coord.model.errors import ConnectionLostError
-from coord.model.requests import STATUS
+from coord.model.requests import DIAGNOSTICS, STATUS
+from coord.model.status_views import NodeView
 
 UNKNOWN = "Name or service not known"
 
 
-async def _others(monkeypatch, open_addresses, *, down=0, frozen=0):
-    """The id or the error for servers 2 and 3, when --hosts has only the first open address."""
-    members = [{"id": n, "client": f"node{n}:2181", "reachable": n != down} for n in (1, 2, 3)]
+def _serve(monkeypatch, open_addresses, *, down=0, frozen=0, cause=Cause.OTHER, size=3):
+    """Start a mock cluster. Returns the list to which each request that hangs is added."""
+    members = [
+        {"id": n, "client": f"node{n}:2181", "reachable": n != down} for n in range(1, size + 1)
+    ]
+    hanging = []
 
-    async def server(address, op, arguments, *_):
-        if address not in open_addresses:
-            raise ConnectionLostError(UNKNOWN)
-        if op == STATUS:
-            return ({"node": open_addresses[address], "members": members},)
-        if arguments["server"] == frozen:
+    async def server(channel, op, arguments=None, **_):
+        if channel.address not in open_addresses:
+            raise ConnectionLostError(UNKNOWN, definite=True).because(cause)
+        node = (arguments or {}).get("server", open_addresses[channel.address])
+        if node == frozen:
+            hanging.append(channel.address)
             raise TimeoutError
-        return ({"status": {"node": arguments["server"], "members": members}},)
+        status = {"node": node, "members": members}
+        return (status,) if op == STATUS else ({"status": status},)
 
-    monkeypatch.setattr(ask, "ask", server)
-    host = next(iter(open_addresses))
-    named, *others = await ask.answers_of([host, "node2:2181", "node3:2181"], STATUS, 60)
-    found = await relay.completed(Target(host, 60, as_json=False), [named], others, 60)
+    monkeypatch.setattr(Channel, "ask", server)
+    return hanging
+
+
+def _target(hosts):
+    return Target(hosts, 1, as_json=False)
+
+
+async def _others(monkeypatch, open_addresses, **faults):
+    """The id or the error for servers 2 and 3, when --hosts has only the first open address."""
+    _serve(monkeypatch, open_addresses, **faults)
+    _, *found = await gather(_target(next(iter(open_addresses))), STATUS)
     assert [it.address for it in found] == ["node2:2181", "node3:2181"]
     return [it.body[0]["node"] if it.body else it.error for it in found]
 
@@ -38,7 +58,7 @@ async def _others(monkeypatch, open_addresses, *, down=0, frozen=0):
     [
         ({}, 3),
         ({"down": 3}, "not connected to the servers that answered"),
-        ({"frozen": 3}, f"{UNKNOWN}; through server 1: no answer within 60 s"),
+        ({"frozen": 3}, f"{UNKNOWN}; through server 1: no answer within 1 s"),
     ],
 )
 async def test_one_forwarded_port_shows_the_whole_cluster(monkeypatch, fault, third):
@@ -56,16 +76,63 @@ async def test_a_wrong_address_is_still_reported_inside_the_network(monkeypatch,
 
 async def test_a_stopped_server_is_not_reported_at_both_of_its_addresses(monkeypatch):
     """Its mapped port is in --hosts."""
-    members = [{"id": n, "client": f"node{n}:2181", "reachable": n == 1} for n in (1, 2)]
+    _serve(monkeypatch, {"localhost:2181": 1}, down=2, size=2)
 
-    async def server(*_):
-        raise ConnectionLostError(UNKNOWN)
+    found = await gather(_target("localhost:2181,localhost:2182"), STATUS)
 
-    monkeypatch.setattr(ask, "ask", server)
-    named = [
-        ask.Answer("localhost:2181", ({"node": 1, "members": members},)),
-        ask.Answer("localhost:2182", None, "Connection refused"),
-    ]
-    others = [ask.Answer("node2:2181", None, UNKNOWN)]
+    assert [it.address for it in found] == ["localhost:2181", "localhost:2182"]
 
-    assert await relay.completed(Target("localhost", 60, as_json=False), named, others, 60) == []
+
+async def test_a_paused_server_behind_port_mapping_is_not_called_stopped(monkeypatch):
+    """Its advertised address refuses connections from here even while it runs."""
+    _serve(monkeypatch, {"localhost:2181": 1}, frozen=3, cause=Cause.CONNECTION_REFUSED)
+
+    found = diagnose(list(map(NodeView.of, await gather(_target("localhost:2181"), STATUS))))
+
+    assert not any("start server 3" in advice for advice in found.advice)
+
+
+@pytest.mark.parametrize("hosts", ["node1:2181", "node1:2181,node2:2181,node3:2181"])
+async def test_a_status_waits_only_once_for_a_server_that_hangs(monkeypatch, hosts):
+    hanging = _serve(monkeypatch, {f"node{n}:2181": n for n in (1, 2, 3)}, frozen=3)
+
+    found = await gather(_target(hosts), STATUS)
+
+    assert [it.cause for it in found] == [Cause.NONE, Cause.NONE, Cause.TIMEOUT]
+    assert hanging == ["node3:2181"]
+
+
+@pytest.mark.parametrize("op", [STATUS, DIAGNOSTICS])
+async def test_a_server_without_data_leads_to_the_servers_that_it_reaches(monkeypatch, op):
+    """It knows no members. `coord status` followed these contacts, but `coord doctor` did not."""
+    contact = {"id": 2, "client": "node2:2181", "has_data": True}
+    network = dict.fromkeys(("peer", "advertise_peer", "client", "advertise_client"), "")
+    empty = {"node": 1, "members": [], "network": {**network, "server": 1, "reaches": [contact]}}
+    member = {"node": 2, "cluster": "c", "members": [{"id": 2, "client": "node2:2181"}]}
+
+    async def server(channel, op, *_, **__):
+        status = empty if channel.address == "node1:2181" else member
+        return (status,) if op == STATUS else ({"status": status},)
+
+    monkeypatch.setattr(Channel, "ask", server)
+    with contextlib.closing(Poller(_target("node1:2181"), op)) as poller:
+        assert [it.status for it in await poller.poll()] == [empty, member]
+
+
+@pytest.mark.parametrize("op", [STATUS, DIAGNOSTICS])
+async def test_members_that_share_an_address_do_not_share_a_connection(monkeypatch, op):
+    """They may all advertise a load balancer, and a connection serves one request at a time."""
+    members = [{"id": n, "client": "balancer:2181", "reachable": False} for n in (1, 2, 3)]
+    busy = set()
+
+    async def server(channel, op, *_, **__):
+        assert channel not in busy
+        busy.add(channel)
+        await asyncio.sleep(0)
+        busy.remove(channel)
+        status = {"node": 1 if channel.address == "node1:2181" else 2, "members": members}
+        return (status,) if op == STATUS else ({"status": status},)
+
+    monkeypatch.setattr(Channel, "ask", server)
+    with contextlib.closing(Poller(_target("node1:2181"), op)) as poller:
+        assert [it.id for it in await poller.poll_addresses() if it.status] == [1, 2]

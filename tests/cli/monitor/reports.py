@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.cli.monitor.poller import TOO_OLD
-from coord.cli.monitor.reports import Report
+from coord.cli.cluster.poller import TOO_OLD
+from coord.cli.cluster.reports import Report
 from coord.config.comparison import compared
 
 GIB = 2**30

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from coord.cli.cluster import tls_report
+from coord.cli.cluster.reports import Report
 from coord.cli.monitor.checks import CHECKS, CRITICAL, DAY_MS, NOT_CHECKED, OK, WARNING, examine
-from coord.cli.monitor.reports import Report
 from coord.model.causes import Cause
 from tests.cli.monitor.reports import (
     BOUNDS,

@@ -15,8 +15,8 @@ import termios
 import pytest
 from click.testing import CliRunner
 
+from coord.cli.cluster.poller import TOO_OLD, Poller
 from coord.cli.common.context import Target
-from coord.cli.monitor.poller import TOO_OLD, Poller
 from coord.cli.root import root
 from coord.config import load
 from coord.config.comparison import security_settings, shared_settings

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from rich.cells import cell_len
 
+from coord.cli.cluster.reports import Report
 from coord.cli.monitor.layout import lines_of
 from coord.cli.monitor.rates import frame_of
-from coord.cli.monitor.reports import Report
 from coord.model.causes import Cause
 from tests.cli.monitor.reports import BOUNDS, NOW_MS, old, report, status_of
 

@@ -15,9 +15,9 @@ from click.testing import CliRunner
 from coord.app.logs import ConsoleFormatter
 from coord.app.state_log import StateLog
 from coord.cli.cluster import member, status
+from coord.cli.cluster.reports import Report
 from coord.cli.common.ask import Answer
 from coord.cli.monitor import checks
-from coord.cli.monitor.reports import Report
 from coord.model import requests
 from coord.model.causes import Cause, Fault
 from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault, NodeView

@@ -1,4 +1,4 @@
-"""One server's answer to a diagnostics or activity request."""
+"""One server's answer to a status, diagnostics or activity request."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NOT_JOINED: Final = "not yet part of a cluster"
 @dataclass(frozen=True, slots=True)
 class Report:
     """``status`` is empty if the server did not answer, and ``details`` if it gave only its status.
-    ``error`` then says why."""
+    If that is less than was requested, ``error`` says why."""
 
     address: str
     id: int = 0
@@ -42,7 +42,13 @@ class Report:
         return self.cause is Cause.TIMEOUT and bool(self.via)
 
     @property
+    def answer(self) -> Answer:
+        """The status alone, or why there is none."""
+        if self.status:
+            return Answer(self.address, (dict(self.status),))
+        return Answer(self.address, None, self.error, self.cause)
+
+    @property
     def view(self) -> NodeView:
         """The status in the form that ``diagnosis`` takes."""
-        body = (dict(self.status),) if self.status else None
-        return NodeView.of(Answer(self.address, body, self.error, self.cause))
+        return NodeView.of(self.answer)

@@ -1,0 +1,260 @@
+"""Collects a report from every member, also from those that this host cannot connect to.
+
+The servers in --hosts are asked first, and they list the other members. Each of those can be asked
+at its advertised address, or through a server that has a peer link to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from coord.cli.cluster.reports import NOT_JOINED, Report
+from coord.cli.common import ask
+from coord.cli.common.context import Target
+from coord.model import caught_up, diagnosis, status_views
+from coord.model.causes import Cause
+from coord.model.errors import (
+    ConnectionLostError,
+    CoordError,
+    UnimplementedError,
+)
+from coord.model.networks import is_everywhere
+from coord.model.requests import DIAGNOSTICS, STATUS
+from coord.model.server_network import Contact
+from coord.model.status_views import MemberView
+
+PATIENCE_S: Final = 2.0
+"""How long one server may take before it counts as down."""
+TOO_OLD: Final = "not reported by this version of the server"
+_NOT_CONNECTED: Final = "not connected to the servers that answered"
+
+_Member = MemberView | Contact
+
+
+def _one_per_server(reports: Sequence[Report]) -> list[Report]:
+    """Sort by id, and attach the answers of any other servers with the same id."""
+    answered = {report.address: report for report in reports if report.status}
+    views = [report.view for report in answered.values()]
+    extra = status_views.duplicates(views)
+    found = {it.id: it for it in reports if it.id and not it.status} | {
+        server: replace(answered[view.address], others=tuple(it for it in extra if it.id == server))
+        for server, view in status_views.by_id(views).items()
+    }
+    unknown = [it for it in reports if not it.id and not it.status]
+    return [*(found[server] for server in sorted(found)), *unknown]
+
+
+def _has_address(member: _Member) -> bool:
+    """Dialling a wildcard address would reach this host instead of the member."""
+    return bool(member.client) and not is_everywhere(member.client)
+
+
+def _relay_to(server: int, named: Sequence[Report]) -> Report | None:
+    """The first of ``named`` that can pass a request on to ``server``."""
+    for relay in named:
+        links = (it for it in relay.view.members if it.reachable and not it.error)
+        if not relay.error and any(it.id == server for it in links):
+            return relay
+    return None
+
+
+class Poller:
+    """Sends the request ``op``, which is STATUS, DIAGNOSTICS or ACTIVITY, to every server.
+
+    It keeps its connections open, so that polling does not repeat handshakes and logins.
+    """
+
+    def __init__(self, target: Target, op: int, arguments: dict[str, Any] | None = None) -> None:
+        self._target = target
+        self._op = op
+        self._arguments = arguments or {}
+        self._patience_s = min(target.timeout_s, PATIENCE_S)
+        self._named = list(dict.fromkeys(ask.addresses_of(target.hosts)))
+        self._channels: dict[tuple[str, int], ask.Channel] = {}
+        self._ids: dict[str, int] = {}
+        """The server that last answered at each named address."""
+        self._members: Sequence[MemberView] = ()
+        """Remembered, so that the others are still found when every named server is down."""
+        self._cluster = ""
+        self._serving: set[str] = set()
+        """Addresses whose last answer was a full report."""
+
+    def close(self) -> None:
+        """Close all connections."""
+        for channel in self._channels.values():
+            channel.close()
+
+    async def poll(self) -> list[Report]:
+        """One report per server, by id. Raises ConfigError like ``poll_addresses``."""
+        return _one_per_server(await self.poll_addresses())
+
+    async def poll_addresses(self) -> list[Report]:
+        """The reports of the named addresses in their order, followed by those of other members.
+
+        Raises ConfigError if the named servers span clusters, except for STATUS, whose answers are
+        needed to diagnose that.
+        """
+        reports = await self._round()
+        commit = caught_up.unconfirmed_commit([report.view for report in reports])
+        if commit is None:
+            return reports
+        await asyncio.sleep(caught_up.CONFIRM_S)
+        return [
+            replace(it, status={**it.status, "earlier_commit": commit}) if it.status else it
+            for it in await self._round()
+        ]
+
+    async def again(self, report: Report) -> Report:
+        """A new report by the same route, or the old one if that fails."""
+        if not report.status:
+            return report
+        new = await self._fetch(report.via or report.address, report.id if report.via else 0)
+        if not new.status:
+            return report
+        return replace(new, address=report.address, via=report.via, others=report.others)
+
+    async def _round(self) -> list[Report]:
+        named = await asyncio.gather(*map(self._fetch, self._named))
+        views = [report.view for report in named if report.status]
+        if self._op != STATUS:
+            diagnosis.require_one_cluster(views)
+        self._ids.update({report.address: report.id for report in named if report.status})
+        self._members = status_views.members_of(views) or self._members
+        self._cluster = next((view.cluster for view in views if view.cluster), self._cluster)
+        members: Sequence[_Member] = self._members or status_views.contacts(views)
+        ids = {member.client: member.id for member in members} | self._ids
+        named = [it if it.status else replace(it, id=ids.get(it.address, 0)) for it in named]
+        # A server without data may have been given the id of a member that runs elsewhere.
+        answered, with_data = {it.id for it in views}, {it.id for it in views if it.members}
+        missing = [
+            member
+            for member in members
+            if member.id not in (answered if member.client in self._named else with_data)
+        ]
+        if self._op == STATUS:
+            found = await self._by_address(missing, named)
+        else:
+            found = await asyncio.gather(*(self._by_link(member, named) for member in missing))
+        return [*named, *(it for it in found if it.status or it.id not in answered)]
+
+    async def _by_address(self, missing: Sequence[_Member], named: list[Report]) -> list[Report]:
+        """Prefer the advertised addresses, because a status must show whether clients can connect.
+
+        They often work only inside a container network. That is assumed only if a named server
+        cannot be reached at its own advertised address either, so that one member's wrong address
+        or closed port is still reported.
+        """
+        members = {it.client: it for it in missing if it.client not in self._named}.values()
+        direct = await asyncio.gather(*(self._direct(it) for it in members if _has_address(it)))
+        if all(it.status for it in direct) or not any(
+            await asyncio.gather(*map(self._is_mapped, named))
+        ):
+            return direct
+        found = await asyncio.gather(*(self._or_relayed(it, named) for it in direct))
+        connected = [it for it in found if it.status or it.via]
+        # A stopped server whose mapped address is in --hosts has been reported under that address.
+        is_reported = len(found) - len(connected) <= sum(not it.status for it in named)
+        return connected if is_reported else found
+
+    async def _is_mapped(self, report: Report) -> bool:
+        own = next((it.client for it in report.view.members if it.id == report.id), "")
+        return own not in ("", report.address) and not (await self._fetch(own)).status
+
+    async def _or_relayed(self, direct: Report, named: Sequence[Report]) -> Report:
+        if direct.status:
+            return direct
+        if not (relay := _relay_to(direct.id, named)):
+            return replace(direct, error=_NOT_CONNECTED, cause=Cause.OTHER)
+        report = await self._relayed(relay, direct.id, direct.address)
+        if report.status:
+            return report
+        error = f"{direct.error}; through server {relay.id}: {report.error}"
+        # Behind port mapping, a refused connection does not show that the server is stopped.
+        cause = Cause.OTHER if direct.cause is Cause.CONNECTION_REFUSED else direct.cause
+        return replace(report, error=error, cause=cause)
+
+    async def _by_link(self, member: _Member, named: Sequence[Report]) -> Report:
+        """Prefer a peer link, so that no poll waits for an address that does not work from here."""
+        frozen = None
+        if relay := _relay_to(member.id, named):
+            report = await self._relayed(relay, member.id, member.client)
+            if report.status:
+                return report
+            # A link that works in only one direction times out too, so ask the server itself.
+            frozen = report if report.is_frozen else None
+        failed = [it for it in named if it.id == member.id and not it.status]
+        if failed or not _has_address(member):
+            unasked = Report("", member.id, error="it advertises no client address")
+            return frozen or (failed[-1] if failed else unasked)
+        report = await self._direct(member)
+        if not report.status:
+            return frozen or report
+        is_foreign = self._cluster and report.view.cluster not in ("", self._cluster)
+        if report.id != member.id or is_foreign:
+            error = "another server answers at this address"
+            others = () if is_foreign else (report.view,)
+            return Report(member.client, member.id, error=error, others=others)
+        return report
+
+    async def _direct(self, member: _Member) -> Report:
+        report = await self._fetch(member.client)
+        return report if report.status else replace(report, id=member.id)
+
+    async def _relayed(self, relay: Report, server: int, address: str) -> Report:
+        report = await self._fetch(relay.address, server)
+        return replace(report, id=server, address=address, via=relay.address)
+
+    async def _fetch(self, address: str, server: int = 0) -> Report:
+        """Ask ``address`` for its own report, or for that of ``server``."""
+        # A channel serves one request at a time, and several members may share an address.
+        idle = self._channels.pop((address, server), None)
+        channel = idle or ask.Channel(address, self._target.auth, self._target.tls)
+        try:
+            async with asyncio.timeout(self._patience_s):
+                try:
+                    return await self._request(channel, server)
+                except (ConnectionLostError, UnimplementedError) as error:
+                    if not idle or (isinstance(error, ConnectionLostError) and error.definite):
+                        raise
+                    # The server has closed an idle connection, or was restarted or downgraded.
+                    return await self._request(channel, server)
+        except TimeoutError:
+            failure = ask.Answer.of_timeout(address, self._patience_s)
+        except CoordError as error:
+            failure = ask.Answer.of_error(address, error)
+        finally:
+            if self._channels.setdefault((address, server), channel) is not channel:
+                channel.close()
+        return Report(address, error=failure.error, cause=failure.cause)
+
+    async def _request(self, channel: ask.Channel, server: int) -> Report:
+        address, status = channel.address, None
+        if not server and address not in self._serving:
+            # A server that waits for its cluster closes the connection on any other request.
+            status = (await channel.ask(STATUS, self._arguments if self._op == STATUS else {}))[0]
+            if self._op == STATUS:
+                return Report(address, status["node"], status)
+            if not status["members"]:
+                return Report(address, status["node"], status, error=NOT_JOINED)
+        if not server:
+            self._serving.discard(address)
+        arguments = {**self._arguments, "server": server} if server else self._arguments
+        # Servers do not pass on a status request, but their diagnostics include the status.
+        op = DIAGNOSTICS if self._op == STATUS else self._op
+        sent_ms, began_s = time.time() * 1_000, time.monotonic()
+        try:
+            details = (await channel.ask(op, arguments))[0]
+        except UnimplementedError:
+            if status is None:
+                raise
+            return Report(address, status["node"], status, error=TOO_OLD, sent_ms=sent_ms)
+        took_ms = (time.monotonic() - began_s) * 1_000
+        if not server:
+            self._serving.add(address)
+        status = details["status"]
+        report = Report(address, status["node"], status, details, "", "", sent_ms, took_ms)
+        return replace(report, own_address=channel.own_address)
