@@ -124,7 +124,7 @@ class Node:
         self.speeds = speeds = SpeedMonitor(
             settings, driver, transport, self.housekeeping, self.spaces, clock, loop, self.is_linked
         )
-        self.speed_guard = SpeedGuard(settings, driver, speeds, self.spaces, clock, self.is_linked)
+        self.speed_guard = SpeedGuard(settings, driver, speeds, self.spaces, clock)
         self.history = history = HistoryDropper(store, self.forwarder, self.spaces, clock)
         context = Context(settings, driver, self.forwarder, clock, loop, scheduler, self)
         self.registry = context.registry

@@ -24,7 +24,6 @@ from coord.node.peers.messages import Handover
 from coord.raft import NO_NODE, NodeId
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
 
     from coord.model.speeds import Rival, Survey
     from coord.node.core.driver import Driver
@@ -91,7 +90,6 @@ class SpeedGuard:
         monitor: SpeedMonitor,
         spaces: SpaceTracker,
         clock: Clock,
-        is_linked: Callable[[NodeId], bool],
     ) -> None:
         self._may_transfer = settings.auto_transfer
         self._driver = driver
@@ -99,7 +97,6 @@ class SpeedGuard:
         self._monitor = monitor
         self._spaces = spaces
         self._clock = clock
-        self._is_linked = is_linked
         self._led: _Term | None = None
         self._handover: Handover | None = None
         self._trial_until_ms = self._futile = 0
@@ -131,17 +128,12 @@ class SpeedGuard:
     def keeps_waiting(self, peer: NodeId) -> bool:
         """Whether a part of a message counts as contact with ``peer``. A slow leader ends that wait
         itself, but it may never find a rival if it or another voter runs an older release."""
-        if peer != self._raft.leader or not self._is_mixed():
+        if peer != self._raft.leader or not self._monitor.has_older_voter():
             return True
         now_ms = self._clock.monotonic_ms()
         if self._awaited_ms is None:
             self._awaited_ms = now_ms
         return now_ms - self._awaited_ms < MIXED_PATIENCE_MS
-
-    def _is_mixed(self) -> bool:
-        """A voter that is down does not count, because it could not help to replace the leader."""
-        linked = (it.id for it in self._raft.membership.voters if self._is_linked(it.id))
-        return not all(map(self._monitor.answers_pings, (self._raft.leader, *linked)))
 
     def on_whole_message(self, peer: NodeId) -> None:
         """End the wait that ``keeps_waiting`` limits."""

@@ -143,9 +143,11 @@ class SpeedMonitor:
             self._peers[peer] = _Peer(hello["process"])
         self._advance_round(URGENT_ROUND_MS)
 
-    def answers_pings(self, peer: NodeId) -> bool:
-        """Whether the peer's release measures its links."""
-        return peer in self._peers
+    def has_older_voter(self) -> bool:
+        """Whether the leader or another voter runs a release that does not measure its links. A
+        voter that is down does not count, because it could not help to replace the leader."""
+        linked = (it.id for it in self._raft.membership.voters if self._is_linked(it.id))
+        return not all(it in self._peers for it in (self._raft.leader, *linked))
 
     # --- urgency ----------------------------------------------------------------------------------
 
