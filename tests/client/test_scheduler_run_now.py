@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from coord.model.acl import CREATE, READ, Acl
+from coord.model.causes import Cause
 from coord_client import Scheduler, connect, errors, sync
 from coord_client.recipes.scheduling.history import History
 from tests.client.helpers import client_of
@@ -92,6 +93,7 @@ async def test_a_request_that_no_copy_takes_never_runs(cluster, is_cancelled):
             await asyncio.wait_for(job(client).run_now(5), 1 if is_cancelled else None)
         if not is_cancelled:
             assert raised.value.definite
+            assert raised.value.cause == Cause.WITHDRAWN
             assert "no process started a run of /job within 5 s" in str(raised.value)
         async with copy_of(cluster, succeed, **HOUR):
             await asyncio.sleep(10)

@@ -6,6 +6,7 @@ import pytest
 
 from coord.model import requests as rq
 from coord.model.authorization import FIRST_USER, LOGIN_REQUIRED
+from coord.model.causes import Cause
 from coord.model.features import FEATURE_LEVEL
 from coord.model.networks import LOCAL_SOCKET
 from coord.model.operations import ADMIN, Caller
@@ -58,8 +59,10 @@ def test_a_refusal_says_when_no_user_exists():
     def refusals():
         asked = USERS, rq.Connect(0, b"", 10_000, 0, "test")
         (status,) = Peer(single).call(rq.Admin(rq.STATUS, {})).body
-        return [status["refusal"], *(str(Peer(single).call(each).error()) for each in asked)]
+        errors = [Peer(single).call(each).error() for each in asked]
+        told = status["refusal"], status["refusal_cause"]
+        return [told, *((str(it), it.cause) for it in errors)]
 
-    assert all(FIRST_USER in text for text in refusals())
+    assert all(FIRST_USER in text and cause == Cause.NO_USERS for text, cause in refusals())
     change(Peer(single, LOCAL_SOCKET), "add_user", name="ann")
-    assert set(refusals()) == {LOGIN_REQUIRED}
+    assert set(refusals()) == {(LOGIN_REQUIRED, Cause.LOGIN_REQUIRED)}

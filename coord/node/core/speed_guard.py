@@ -24,7 +24,6 @@ from coord.node.peers.messages import Handover
 from coord.raft import NO_NODE, NodeId
 
 if TYPE_CHECKING:
-
     from coord.model.speeds import Rival, Survey
     from coord.node.core.driver import Driver
     from coord.node.core.space_tracker import SpaceTracker

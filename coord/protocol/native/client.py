@@ -36,7 +36,7 @@ OP_OF: Final[dict[type, int]] = {kind: it.opcode for kind, it in OPERATIONS.item
 class Reply(NamedTuple):
     """Answer to the request ``xid``; ``code`` 0 is success. ``revision``: what it reflects.
 
-    On an error ``body`` is (message, detail).
+    On an error ``body`` is (message, detail), followed by the cause if the server names one.
     """
 
     xid: int
@@ -54,8 +54,8 @@ class Reply(NamedTuple):
             if not isinstance(codes, list | tuple) or not all(type(code) is int for code in codes):
                 return ProtocolError("the server sent malformed transaction results")
             error.results = tuple(codes)
-        elif len(self.body) > 1 and isinstance(self.body[1], str):
-            error.cause = self.body[1]
+        if len(self.body) > 2 and isinstance(self.body[2], str):
+            error.cause = self.body[2]
         error.args = (describe(error),)
         return error
 

@@ -300,17 +300,16 @@ class NativeCodec:
         message: str = "",
         detail: object = None,
     ) -> bytes:
-        """Frame of a refusal: [xid, code, revision, message, detail].
+        """Frame of a refusal: [xid, code, revision, message, detail], and the cause if it has one.
 
-        A TransactionError's detail is the list of its operations' codes. Any other error's is its
-        cause, if it has one.
+        A TransactionError's detail is the list of its operations' codes.
         """
         if isinstance(error, CoordError):
             message = message or str(error)
             if detail is None and isinstance(error, TransactionError):
                 detail = error.results
-            elif detail is None and error.cause:
-                detail = error.cause
+            if error.cause:
+                return _framed(_pack((xid, error.code, revision, message, detail, error.cause)))
             error = error.code
         assert error != 0, "0 is success"
         return _framed(_pack((xid, error, revision, message, detail)))

@@ -11,12 +11,14 @@ import msgpack
 import pytest
 
 from coord.cli.cluster import member
-from coord.cli.common import ask
+from coord.cli.common import ask, report
 from coord.cli.common.context import Target
 from coord.model import requests
+from coord.model.causes import Cause
 from coord.model.errors import (
     AuthFailedError,
     ConnectionLostError,
+    NoAuthError,
     NoNodeError,
     NotLeaderError,
     ProtocolError,
@@ -148,3 +150,36 @@ async def test_a_malformed_name_is_one_failed_address():
     """It must not end `coord status` with a traceback."""
     answer = await ask.answer_of("127.0.0..1:2181", requests.STATUS, 30)
     assert answer.error == "not a valid host name"
+
+
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"refusal": "reworded", "refusal_cause": "no_users"}, Cause.NO_USERS),
+        ({"refusal": "reworded", "certificate": "CN=eve"}, Cause.CERTIFICATE_WITHOUT_USER),
+        ({"refusal": "reworded", "refusal_cause": "invented_later"}, Cause.LOGIN_REQUIRED),
+        ({"refusal": "authentication required, but no user exists yet: run"}, Cause.NO_USERS),
+        ({}, Cause.LOGIN_REQUIRED),
+    ],
+)
+async def test_a_status_that_needs_a_login_has_a_cause(fields, cause):
+    """The last two are the answers of 0.5.0 and of earlier releases."""
+    async with _server(_frame(1, 0, 0, {"login_required": True, **fields})) as address:
+        assert (await ask.answer_of(address, requests.STATUS, 30)).cause is cause
+
+
+async def test_any_refused_login_has_that_cause():
+    async with _server(_frame(1, AuthFailedError.code, 0, "reworded", None)) as address:
+        answer = await ask.answer_of(address, requests.STATUS, 30, auth=[("digest", "a:b")])
+
+    assert answer.cause is Cause.LOGIN_REFUSED
+
+
+@pytest.mark.parametrize(("cause", "has_hint"), [("no_users", False), ("later", True), (7, True)])
+async def test_the_cause_of_an_error_reply_decides_the_hint(cause, has_hint):
+    """Nobody can follow the advice to log in while no user exists."""
+    async with _server(_frame(1, NoAuthError.code, 0, "reworded", None, cause)) as address:
+        with pytest.raises(NoAuthError) as raised:
+            await ask.ask(address, requests.MEMBERS)
+
+    assert bool(report.hint_for(raised.value)) is has_hint

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from coord.model import requests as rq
+from coord.model.causes import Cause
 from coord.model.errors import MembershipError, NotLeaderError
 from coord.node.admin.requests import RECONFIGURE
 from coord.node.core.replacement import tolerance
@@ -285,6 +286,7 @@ def test_a_change_just_after_a_voter_froze_is_refused(cluster, action, is_forwar
     (error,) = answers
     assert isinstance(error, MembershipError)
     assert "too_few_alive" in str(error)
+    assert error.cause == Cause.TOO_FEW_ALIVE
     assert voters_of(leader) == {1, 2, 3}
 
     answers = ask(asked, without_vote(action, frozen.id))

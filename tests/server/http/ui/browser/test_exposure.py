@@ -233,6 +233,22 @@ def test_the_top_znode_of_a_file_gets_the_chosen_path(visit, app, encoding):
     assert app.get(f"{top}/part").data == b"whole"
 
 
+def test_a_file_with_a_huge_sequence_counter_can_be_loaded_without_it(visit, app):
+    """The option appears only after the server has refused to advance the counter."""
+    app.create("/counted")
+    znodes = {".": {}, "queue": {"next_sequence": 10**6}, "queue/job-0000999999": {"value": "v"}}
+    text = json.dumps({"coord_export": 1, "znodes": znodes})
+    page, dialog = visit("/counted")
+    press(page, "Load")
+    file = {"name": "a.json", "mimeType": "application/json", "buffer": text.encode()}
+    dialog.get_by_label("File").set_input_files(file)
+    press(dialog, "Preview")
+    dialog.get_by_label("Do not advance sequence counters").check()
+    press(dialog, "Load")
+    page.get_by_text("Loaded /counted.").wait_for()
+    assert app.get("/counted/queue/job-0000999999").data == b"v"
+
+
 def test_an_export_goes_on_when_another_znode_is_selected(visit, app):
     """A large one takes a while."""
     app.create("/awaited/child", make_parents=True)
