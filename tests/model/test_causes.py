@@ -72,6 +72,12 @@ RELEASED = {
     "disk: no majority of the voters has enough free space": Cause.DISK,
     "quota: see storage.quota_bytes": Cause.QUOTA,
     # In 0.5.0
+    "server 3 was replaced: its id belongs to a different data directory. To let"
+    " it join again, first confirm with `coord status` that a healthy majority "
+    "of the voters holds the data. If so, move its data directory aside, without"
+    " deleting it, and start that server with --join. Otherwise keep every data "
+    "directory, and create a new cluster from the newest data or a backup with "
+    "`coord restore` (see docs/operations/recovery.md)": Cause.NOT_MEMBER,
     "cannot change membership: fewer than a majority of the new voters is up and has caught up"
     " (too_few_alive)": Cause.TOO_FEW_ALIVE,
     "authentication required, but no user exists yet: run `coord user add NAME --role admin` on a"

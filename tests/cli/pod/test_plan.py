@@ -12,8 +12,9 @@ from hypothesis import strategies as st
 
 from coord.cli.pod import founding, plan
 from coord.cli.pod.founding import Declared, Found
-from coord.cli.pod.plan import Blocked, Step, Verdict, next_step, verdict
-from coord.model.status_views import MemberView, NodeView
+from coord.cli.pod.plan import Blocked, Step, Verdict, exclusions, next_step, verdict
+from coord.model.causes import Cause
+from coord.model.status_views import LinkFault, MemberView, NodeView
 from coord.model.stopping import Probe
 from coord.node.peers.bootstrap import JOIN_ONLY
 
@@ -216,3 +217,15 @@ def test_a_cluster_is_created_only_as_declared(replicas, recorded, declared, unk
         assert acting == ({} if any(1 < it <= replicas for it in unknown) else {1: declared})
     else:
         assert acting == dict.fromkeys(range(1, replicas + 1), Found(replicas))
+
+
+@pytest.mark.parametrize(("leader", "excluding"), [(0, {2, 3}), (1, {2})])
+def test_only_a_lasting_refusal_excludes_a_data_directory(leader, excluding):
+    """A server that has a leader is a member, whatever a lagging peer says."""
+    faults = (
+        LinkFault(1, 2, "", "reworded", Cause.OTHER_CLUSTER, "0a1b"),
+        LinkFault(1, 3, "", "reworded", Cause.NOT_MEMBER),
+        LinkFault(1, 4, "", "server 1 is not a member of this cluster", Cause.PEER_REFUSED),
+    )
+
+    assert exclusions(NodeView("", leader=leader, link_faults=faults)).keys() == excluding
