@@ -1,4 +1,4 @@
-"""One server's answer to a diagnostics or activity request."""
+"""One server's answer to a status, diagnostics or activity request."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from coord.cli.common.ask import Answer
+from coord.model.causes import Cause
 from coord.model.status_views import NodeView
 
 NOT_JOINED: Final = "not yet part of a cluster"
@@ -15,7 +16,7 @@ NOT_JOINED: Final = "not yet part of a cluster"
 @dataclass(frozen=True, slots=True)
 class Report:
     """``status`` is empty if the server did not answer, and ``details`` if it gave only its status.
-    ``error`` then says why."""
+    If that is less than was requested, ``error`` says why."""
 
     address: str
     id: int = 0
@@ -28,21 +29,26 @@ class Report:
     sent_ms: float = 0
     """This host's wall clock when the request was sent."""
     round_trip_ms: float = 0
-    has_timed_out: bool = False
     others: tuple[NodeView, ...] = ()
     """Other servers that answered with this server's id, or at its address."""
     own_address: str = ""
     """The "host:port" from which the report was requested; empty on a Unix socket."""
-    cause: str = ""
+    cause: Cause = Cause.NONE
     """As in ``Answer``."""
 
     @property
     def is_frozen(self) -> bool:
         """Whether it failed to answer even a peer that is connected to it."""
-        return self.has_timed_out and bool(self.via)
+        return self.cause is Cause.TIMEOUT and bool(self.via)
+
+    @property
+    def answer(self) -> Answer:
+        """The status alone, or why there is none."""
+        if self.status:
+            return Answer(self.address, (dict(self.status),))
+        return Answer(self.address, None, self.error, self.cause)
 
     @property
     def view(self) -> NodeView:
         """The status in the form that ``diagnosis`` takes."""
-        body = (dict(self.status),) if self.status else None
-        return NodeView.of(Answer(self.address, body, self.error, self.cause))
+        return NodeView.of(self.answer)
