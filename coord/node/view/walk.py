@@ -150,7 +150,8 @@ def deletable(checks: Checks, root: str, znodes_max: int) -> Steps[list[str]]:
     This needs DELETE on each parent and not READ. The delete itself would fail without it too, but
     its error could name a znode that the caller may not list.
     """
-    authorization.require_role(root, READ, checks.who)
+    if not authorization.leads_to_grant(root, checks.who):  # Otherwise the check for DELETE fails.
+        authorization.require_role(root, READ, checks.who)
     found: list[str] = []
     after, more = "", True
     while more:

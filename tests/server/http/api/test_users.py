@@ -119,3 +119,12 @@ async def test_failures_are_charged_to_the_client_behind_a_proxy(api, root, monk
     assert await status("guess", "192.0.2.1") == 401
     assert await status("secret", "192.0.2.2, 192.0.2.1") == 429
     assert await status("secret", "192.0.2.2") == 200
+
+
+async def test_a_recursive_delete_above_the_grants_fails_as_a_transaction(api, root):
+    """The error names no child, and nothing is deleted."""
+    refused = await api.refused("DELETE", "/v1/nodes/a?recursive=true", headers=ANN)
+
+    assert (refused.status, refused.json["results"]) == (412, [{"code": "no-auth"}])
+    assert "x2" not in str(refused.json)
+    assert (await api.get("/v1/nodes/a/app/x1", headers=ANN))["path"] == "/a/app/x1"
