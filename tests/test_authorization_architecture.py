@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[1] / "coord"
 DECIDING = {"model/acl.py", "model/authorization.py"}
 RESERVED = {
@@ -60,14 +62,26 @@ def test_nothing_else_evaluates_acls():
     assert not offenders, "call coord.model.authorization instead"
 
 
-def _reaches_the_tree(node):
-    """The contract checked-view in .importlinter cannot see attributes."""
-    owner = ast.unparse(node.value)
-    if node.attr in ("_checks", "_tree"):
-        return True
-    if node.attr == "tree":
-        return owner.endswith(("context", "machine"))
-    return node.attr == "reader" or (node.attr == "reads" and owner.endswith("gateway"))
+DISK_FIGURES = {"used_bytes", "flushes"}
+"""What status reports may read from ``store.tree``."""
+OWN = {"self", "cls", "super()", "other", "collector"}
+"""The names by which a method refers to objects of its own class."""
+
+
+def _unchecked(source):
+    """The attributes that lead to the tree, which .importlinter's checked-view cannot see."""
+    nodes = [it for it in ast.walk(ast.parse(source)) if isinstance(it, ast.Attribute)]
+    measured = {it.value for it in nodes if it.attr in DISK_FIGURES}
+    for node in nodes:
+        owner = ast.unparse(node.value)
+        is_private = node.attr.startswith("_") and not node.attr.endswith("__")
+        if (
+            node.attr == "reader"
+            or (node.attr == "tree" and node not in measured)
+            or (node.attr == "reads" and owner.endswith("gateway"))
+            or (is_private and node.attr not in ("_asdict", "_replace") and owner not in OWN)
+        ):
+            yield f"{node.lineno}: {ast.unparse(node)}"
 
 
 def test_handlers_have_no_unchecked_access_to_the_tree():
@@ -78,10 +92,26 @@ def test_handlers_have_no_unchecked_access_to_the_tree():
         *(ROOT / "server").rglob("*.py"),
     ]
     offenders = [
-        f"{path.relative_to(ROOT)}:{node.lineno}: {ast.unparse(node)}"
+        f"{path.relative_to(ROOT)}:{found}"
         for path in sources
-        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
-        if isinstance(node, ast.Attribute) and _reaches_the_tree(node)
+        for found in _unchecked(path.read_text(encoding="utf-8"))
     ]
 
     assert not offenders, "use the caller's view, or add a checked query to coord.node.view"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "self._node.reader.get(path)",
+        "call.node.gateway.reads.serve(conn, xid, request)",
+        "call.node.views._tree.get()",
+        "shared = self._context; shared.tree.get().get(path)",
+        "self._store.tree.read()",
+        "call.node._node.store",
+        "call.node.views.past(revision)._stat(path)",
+        "changes._changed",
+    ],
+)
+def test_an_unchecked_access_is_recognized(source):
+    assert list(_unchecked(source))
