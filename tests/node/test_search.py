@@ -19,7 +19,7 @@ from coord.node.gateway.auth.identity import digest_of
 from coord.node.view import walk
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put
-from tests.node.stepping import MEGABYTE, fill, work_per_step, write
+from tests.node.stepping import MEGABYTE, ONE_STEP, fill, growth, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 
@@ -165,15 +165,23 @@ def test_a_user_searches_its_grants_from_above():
     assert bob.call(request("value", "/t/a/nothing")).code == NoNodeError.code
 
 
-def test_a_large_value_is_searched_in_short_steps():
+def test_a_large_value_is_searched_in_short_steps(monkeypatch):
     """Other clients are served in between."""
     single = Single()
-    write(single.client(), create("/big", MEGABYTE))
-    view = single.node.views.of(())
+    peer, sizes = single.client(), []
+    write(peer, create("/big", MEGABYTE))
 
-    steps = work_per_step(view, search.search_page(view, "/big", {"text": "x"}))
+    class Counting(search._Decoder):
+        def decode(self, data, final=False):
+            sizes.append(len(data))
+            return super().decode(data, final)
 
-    assert max(steps) < sum(steps) / 10
+    monkeypatch.setattr(search, "_Decoder", Counting)
+    single.hands.step_ms = ONE_STEP
+    peer.send(request("x", "/big"))
+    steps = growth(single, lambda: sum(sizes))
+    assert sum(steps) == len(MEGABYTE)
+    assert max(steps) < len(MEGABYTE) / 10
 
 
 @pytest.mark.parametrize(

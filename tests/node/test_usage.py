@@ -13,7 +13,7 @@ from coord.node.view import usage, walk
 from coord.protocol.native.usage import Size, read_usage
 from tests.node.accounts import REQUIRED, change, logged_in
 from tests.node.single import Single, create, put
-from tests.node.stepping import fill, work_per_step, write
+from tests.node.stepping import ONE_STEP, count_calls, fill, growth, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 LARGE = 100_000
@@ -145,15 +145,16 @@ async def test_it_works_while_writes_are_refused(monkeypatch):
 
 
 @pytest.mark.parametrize("cursor", [{}, {"since": 0, "until": 99}])
-def test_a_page_is_read_in_short_steps(cursor):
+def test_a_page_is_read_in_short_steps(monkeypatch, cursor):
     """Other clients are served in between, also within one large transaction."""
     single = Single()
-    fill(single.client(), 1_000)
-    view = single.node.views.of(())
-
-    steps = work_per_step(view, view.usage("/d", cursor))
-
-    assert sum(steps) > 1_000
+    peer = single.client()
+    fill(peer, 2_000)
+    records = count_calls(monkeypatch, usage, "packed_acl_of")
+    single.hands.step_ms = ONE_STEP
+    peer.send(rq.Admin(rq.USAGE, {"path": "/d", **cursor}))
+    steps = growth(single, records)
+    assert sum(steps) == 2_001
     assert max(steps) < 500
 
 
