@@ -153,9 +153,10 @@ class _Page:
         while path not in self._readable:
             chain.append(path)
             yield from self._checks.spend(1 + len(path) // KIB)
-            if self._tree.reader.stat(path) is None:
+            packed, parent = (yield from self._checks.acl(path)), parent_of(path)
+            if packed is None:
                 yield from self._checks.spend(LOOKUP_WORK)
-            packed, parent = (yield from self._checks.acl(path, or_last=True)), parent_of(path)
+                packed = yield from self._checks.acl(path, or_last=True)
             if packed is None or not authorization.allows(path, unpack(packed), READ, self._who):
                 self._readable[path] = False
             elif path == self._root or not authorization.role_allows(parent, READ, self._who):
