@@ -39,15 +39,12 @@ class ShortReads:
         self._limit_hits = context.traffic.limits
         self._short = ShortListings()
 
-    def check_readable(self, conn: Connection, path: str) -> bytes:
-        """Return the packed Stat of a znode that the client may read. Raises NoNodeError,
-        NoAuthError."""
+    def check_readable(self, conn: Connection, path: str) -> None:
+        """Raise NoNodeError or NoAuthError unless the client may read the znode."""
         authorization.require_role(path, READ, conn.identities_here)
-        stat = self._tree.reader.stat(path)
-        if stat is None:
+        if self._tree.reader.stat(path) is None:
             raise NoNodeError(f"znode {path} does not exist")
         self.check(conn, self._tree.reader, path, READ)
-        return stat
 
     def may_read(self, conn: Connection, path: str) -> bool:
         """Whether the client may read the znode. No ACL restricts a znode that does not exist."""
