@@ -6,19 +6,36 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.client.fake_server import FakeCluster
+from coord.model.features import FEATURE_LEVEL
 from tests.client.virtual import now_ms
+from tests.support.memory_cluster import MemoryCluster
 
 
 @pytest.fixture
-def cluster() -> FakeCluster:
-    """Three hosts that share one state."""
-    return FakeCluster()
+def feature_level():
+    """The cluster's. ``helpers.on_both_lock_paths`` overrides it."""
+    return FEATURE_LEVEL
+
+
+@pytest.fixture
+def cluster(feature_level) -> MemoryCluster:
+    """Three hosts that lead to one real server."""
+    return MemoryCluster(feature_level)
+
+
+@pytest.fixture
+def for_hours(cluster):
+    """Saves the server's idle ticks in a test that lasts for virtual hours."""
+    cluster.keeps_time = False
 
 
 @pytest.fixture
 def wall_clock(cluster, monkeypatch):
     """Schedulers and the cluster take the time of day from the virtual loop."""
-    clock = cluster.tree.clock = lambda: now_ms() / 1_000
+
+    def clock():
+        return now_ms() / 1_000
+
+    cluster.set_wall_clock(clock)
     monkeypatch.setattr("coord_client.recipes.scheduler.time", SimpleNamespace(time=clock))
     return clock

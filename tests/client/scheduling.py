@@ -1,4 +1,4 @@
-"""Copies of a service that share the scheduled job at /job of the fake service."""
+"""Copies of a service that share the scheduled job at /job."""
 
 from __future__ import annotations
 

@@ -14,9 +14,9 @@ from coord.model.limits import DATA_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord_client import Acl, Client, CreateMode
 from coord_client.arguments import checked_data, checked_path, milliseconds, ttl_ms_of
 from coord_client.operations import NEVER_MS
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 TTL = CreateMode.PERSISTENT_TTL
 
@@ -59,7 +59,7 @@ def test_times() -> None:
 
 
 @in_virtual_time
-async def test_transactions_are_bounded_and_used_once(cluster: FakeCluster) -> None:
+async def test_transactions_are_bounded_and_used_once(cluster: MemoryCluster) -> None:
     """A thousand operations fit; a committed transaction takes no more."""
     async with client_of(cluster) as client:
         txn = client.transaction()
@@ -87,7 +87,7 @@ async def test_what_has_no_encoding_fails_alone(
     call: Callable[[Client], Coroutine[Any, Any, object]],
 ) -> None:
     """Its caller hears at once; calls of the same turn, and the writes after it, go their way."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster()
     async with client_of(cluster) as client:
         await client.create("/a")
         cluster.dials.clear()

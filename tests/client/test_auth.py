@@ -23,16 +23,16 @@ from coord_client.clusters import IDENTIFY
 from coord_client.credentials import CREDENTIALS_MAX
 from coord_client.settings import SessionSettings
 from coord_client.sync import SyncClient
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle, until
 from tests.client.virtual import in_virtual_time, now_ms
+from tests.support.memory_cluster import MemoryCluster
 
 ALICE = ("digest", "alice:secret")
 BOB = ("digest", "bob:secret")
 
 
-def with_auth(cluster: FakeCluster, *auth: tuple[str, str | bytes]) -> Client:
-    """A client of the fake that has credentials from the start."""
+def with_auth(cluster: MemoryCluster, *auth: tuple[str, str | bytes]) -> Client:
+    """A client that has credentials from the start."""
     return Client(
         cluster.connect_string,
         dial=cluster.dial,
@@ -42,13 +42,13 @@ def with_auth(cluster: FakeCluster, *auth: tuple[str, str | bytes]) -> Client:
     )
 
 
-def asked(cluster: FakeCluster) -> list[type]:
+def asked(cluster: MemoryCluster) -> list[type]:
     """Kinds of the requests received, in order, apart from the check of the cluster id."""
     return [type(request) for _, request, _, _ in cluster.received if request != IDENTIFY]
 
 
 @in_virtual_time
-async def test_credentials_of_connect_come_first(cluster: FakeCluster) -> None:
+async def test_credentials_of_connect_come_first(cluster: MemoryCluster) -> None:
     """They are proven before the session is attached, and the node knows them."""
     async with with_auth(cluster, ALICE, ("digest", b"bob:secret")) as client:
         assert asked(cluster) == [rq.Auth, rq.Auth, rq.Connect]
@@ -60,7 +60,7 @@ async def test_credentials_of_connect_come_first(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_credentials_are_sent_again_on_every_connection(cluster: FakeCluster) -> None:
+async def test_credentials_are_sent_again_on_every_connection(cluster: MemoryCluster) -> None:
     """After a reconnect, all of them come before anything else of the session."""
     async with with_auth(cluster, ALICE) as client:
         await client.add_auth(*BOB)
@@ -74,7 +74,7 @@ async def test_credentials_are_sent_again_on_every_connection(cluster: FakeClust
 
 
 @in_virtual_time
-async def test_credentials_outlive_the_session(cluster: FakeCluster) -> None:
+async def test_credentials_outlive_the_session(cluster: MemoryCluster) -> None:
     """They belong to the client: the session that follows an expired one has them too."""
     async with with_auth(cluster, ALICE) as client:
         first = client.session_id
@@ -85,8 +85,9 @@ async def test_credentials_outlive_the_session(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_refused_credential_fails_the_start(cluster: FakeCluster) -> None:
+async def test_refused_credential_fails_the_start(cluster: MemoryCluster) -> None:
     """start() raises AuthFailedError, which names the user and never the password."""
+    cluster.add_user("mallory", "another password")
     client = with_auth(cluster, ALICE, ("digest", "mallory:hunter2"))
     with pytest.raises(AuthFailedError) as refusal:
         await client.start()
@@ -98,7 +99,7 @@ async def test_refused_credential_fails_the_start(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_refused_credential_is_forgotten(cluster: FakeCluster) -> None:
+async def test_refused_credential_is_forgotten(cluster: MemoryCluster) -> None:
     """add_auth raises; connection and session go on, and it is not sent again."""
     async with client_of(cluster) as client:
         with pytest.raises(AuthFailedError):
@@ -111,33 +112,33 @@ async def test_refused_credential_is_forgotten(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_node_that_refuses_what_another_accepted_is_left(cluster: FakeCluster) -> None:
+async def test_node_that_refuses_what_another_accepted_is_left(cluster: MemoryCluster) -> None:
     """Without its identities a client may be refused anything: it goes to another node."""
     async with with_auth(cluster, ALICE) as client:
         session = client.session_id
-        cluster.users.clear()
+        cluster.refusals(rq.Auth).extend([AuthFailedError("unknown here")] * 200)
         cluster.cut()
         creating = asyncio.ensure_future(client.create("/a"))
         await until(lambda: asked(cluster).count(rq.Auth) > 3)
         assert not creating.done()
-        cluster.users.add(b"alice:secret")
+        cluster.refusals(rq.Auth).clear()
         await creating
 
         assert client.session_id == session
 
 
 @in_virtual_time
-async def test_node_that_is_not_ready_is_left(cluster: FakeCluster) -> None:
+async def test_node_that_is_not_ready_is_left(cluster: MemoryCluster) -> None:
     """A refusal that passes by itself says nothing about the credential: it is kept."""
     async with client_of(cluster) as client:
-        cluster.auth_refusals.append(NotReadyError("no leader"))
+        cluster.refusals(rq.Auth).append(NotReadyError("no leader"))
         await client.add_auth(*ALICE)
 
         assert ("digest", "alice") in await client.who_am_i()
 
 
 @in_virtual_time
-async def test_lost_answer_is_asked_for_again(cluster: FakeCluster) -> None:
+async def test_lost_answer_is_asked_for_again(cluster: MemoryCluster) -> None:
     """A connection that breaks before the verdict: the next one gives it."""
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
@@ -147,7 +148,7 @@ async def test_lost_answer_is_asked_for_again(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_credential_nobody_waits_for_is_dropped(cluster: FakeCluster) -> None:
+async def test_credential_nobody_waits_for_is_dropped(cluster: MemoryCluster) -> None:
     """add_auth that ran out of time is not tried on later connections."""
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
@@ -162,9 +163,9 @@ async def test_credential_nobody_waits_for_is_dropped(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_start_does_not_wait_for_ever(cluster: FakeCluster) -> None:
+async def test_start_does_not_wait_for_ever(cluster: MemoryCluster) -> None:
     """A node that attaches the session and says nothing about the credential: time runs out."""
-    cluster.withhold_auth = True
+    cluster.withheld.add(rq.Auth)
     client = with_auth(cluster, ALICE)
     with pytest.raises(OperationTimeoutError, match="auth: no reply"):
         await client.start(timeout_s=2.0)
@@ -172,7 +173,7 @@ async def test_start_does_not_wait_for_ever(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_same_credential_twice_is_kept_once(cluster: FakeCluster) -> None:
+async def test_same_credential_twice_is_kept_once(cluster: MemoryCluster) -> None:
     """Repeating a credential does not make reconnects longer; both callers hear."""
     async with with_auth(cluster, ALICE) as client:
         await asyncio.gather(client.add_auth(*ALICE), client.add_auth(*ALICE))
@@ -185,10 +186,9 @@ async def test_same_credential_twice_is_kept_once(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_number_of_credentials_is_bounded(cluster: FakeCluster) -> None:
+async def test_number_of_credentials_is_bounded(cluster: MemoryCluster) -> None:
     """One more than the bound is refused before it is sent."""
     names = [f"user{number}:x" for number in range(CREDENTIALS_MAX)]
-    cluster.users |= {name.encode() for name in names}
     async with with_auth(cluster, *(("digest", name) for name in names)) as client:
         with pytest.raises(LimitError):
             await client.add_auth(*ALICE)
@@ -202,7 +202,7 @@ async def test_number_of_credentials_is_bounded(cluster: FakeCluster) -> None:
 def test_impossible_credential_is_refused_at_once(scheme: str, credential: str) -> None:
     """What no service could take is a BadArgumentsError that does not quote it."""
     with pytest.raises(BadArgumentsError) as refusal:
-        with_auth(FakeCluster(), (scheme, credential))
+        with_auth(MemoryCluster(), (scheme, credential))
     assert credential not in str(refusal.value)
 
 
@@ -214,7 +214,7 @@ def test_auth_of_another_shape_is_refused(auth: Any) -> None:
 
 
 @in_virtual_time
-async def test_works_without_a_session(cluster: FakeCluster) -> None:
+async def test_works_without_a_session(cluster: MemoryCluster) -> None:
     """A client without a session proves itself too: stale reads are checked like others."""
     client = Client(
         cluster.connect_string,
@@ -230,7 +230,7 @@ async def test_works_without_a_session(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_closing_tells_who_waits(cluster: FakeCluster) -> None:
+async def test_closing_tells_who_waits(cluster: MemoryCluster) -> None:
     """A caller of add_auth does not hang when the client is closed."""
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
@@ -243,8 +243,9 @@ async def test_closing_tells_who_waits(cluster: FakeCluster) -> None:
         await client.add_auth(*ALICE)
 
 
-def test_blocking_client(cluster: FakeCluster) -> None:
+def test_blocking_client(cluster: MemoryCluster) -> None:
     """The blocking client has the same."""
+    cluster.add_user("mallory", "another password")
     make = SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial, auth=[ALICE]))
     with make as client:
         client.add_auth(*BOB)
@@ -262,11 +263,11 @@ def test_digest_ids_are_zookeepers() -> None:
 
 @pytest.mark.parametrize("timeout_ms", [10_000, 0])
 @in_virtual_time
-async def test_timeout_names_revoked_credentials(cluster: FakeCluster, timeout_ms: int) -> None:
+async def test_timeout_names_revoked_credentials(cluster: MemoryCluster, timeout_ms: int) -> None:
     """With or without a session: retries pause, and a later outage is reported as an outage."""
     async with client_of(cluster, timeout_ms=timeout_ms) as client:
         await client.add_auth(*ALICE)
-        cluster.auth_refusals.extend([AuthFailedError("revoked")] * 200)
+        cluster.refusals(rq.Auth).extend([AuthFailedError("revoked")] * 200)
         cluster.cut()
         with pytest.raises(OperationTimeoutError, match="the credentials were refused") as refusal:
             await client.who_am_i(timeout_s=1.0)
@@ -275,7 +276,7 @@ async def test_timeout_names_revoked_credentials(cluster: FakeCluster, timeout_m
         assert "could be reached" not in str(refusal.value)
         assert "secret" not in str(refusal.value)
 
-        cluster.auth_refusals.clear()
+        cluster.refusals(rq.Auth).clear()
         assert ("digest", "alice") in await client.who_am_i()
         for host in ("n1", "n2", "n3"):
             cluster.kill(host)
@@ -284,10 +285,10 @@ async def test_timeout_names_revoked_credentials(cluster: FakeCluster, timeout_m
 
 
 @in_virtual_time
-async def test_timeout_names_a_denied_reconnect(cluster: FakeCluster) -> None:
+async def test_timeout_names_a_denied_reconnect(cluster: MemoryCluster) -> None:
     """A certificate whose user was deleted is refused in the handshake."""
     async with client_of(cluster) as client:
-        cluster.attach_refusals.extend([NoAuthError("log in first")] * 200)
+        cluster.refusals(rq.Connect).extend([NoAuthError("log in first")] * 200)
         cluster.cut()
         with pytest.raises(OperationTimeoutError, match=r"credentials were refused .*log in first"):
             await client.who_am_i(timeout_s=1.0)

@@ -1,4 +1,4 @@
-"""Operations of the client against the fake service, in virtual time."""
+"""Operations of the client against a real server, in virtual time."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coord.model import requests as rq
 from coord.model.errors import (
     BadArgumentsError,
     BadVersionError,
@@ -17,17 +18,19 @@ from coord.model.errors import (
     NoNodeError,
     NotEmptyError,
     OperationTimeoutError,
+    TooLargeError,
     TransactionError,
 )
+from coord.model.limits import PINNED_LISTING_MS_MAX
 from coord_client import Acl, ConnectionState, CreateMode
 from coord_client.client import CLOSE_S
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 
 @in_virtual_time
-async def test_created_node_can_be_read(cluster: FakeCluster) -> None:
+async def test_created_node_can_be_read(cluster: MemoryCluster) -> None:
     """What create wrote, get returns, with the same stat."""
     async with client_of(cluster) as client:
         created = await client.create("/a", b"one")
@@ -38,14 +41,14 @@ async def test_created_node_can_be_read(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_exists_of_a_missing_node_is_none(cluster: FakeCluster) -> None:
+async def test_exists_of_a_missing_node_is_none(cluster: MemoryCluster) -> None:
     """Exists answers None rather than raising."""
     async with client_of(cluster) as client:
         assert await client.exists("/nothing") is None
 
 
 @in_virtual_time
-async def test_set_compares_the_version(cluster: FakeCluster) -> None:
+async def test_set_compares_the_version(cluster: MemoryCluster) -> None:
     """A set with another version is refused and says that it did not happen."""
     async with client_of(cluster) as client:
         await client.create("/a", b"one")
@@ -59,7 +62,7 @@ async def test_set_compares_the_version(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_put_creates_then_sets(cluster: FakeCluster) -> None:
+async def test_put_creates_then_sets(cluster: MemoryCluster) -> None:
     """The upsert works whether the node exists or not."""
     async with client_of(cluster) as client:
         first = await client.put("/a/b", b"one", make_parents=True)
@@ -69,7 +72,7 @@ async def test_put_creates_then_sets(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_create_with_parents_makes_what_is_missing(cluster: FakeCluster) -> None:
+async def test_create_with_parents_makes_what_is_missing(cluster: MemoryCluster) -> None:
     """Missing parents are created; without the flag the error names the missing node."""
     async with client_of(cluster) as client:
         with pytest.raises(NoNodeError):
@@ -82,7 +85,7 @@ async def test_create_with_parents_makes_what_is_missing(cluster: FakeCluster) -
 
 
 @in_virtual_time
-async def test_sequential_names_come_back(cluster: FakeCluster) -> None:
+async def test_sequential_names_come_back(cluster: MemoryCluster) -> None:
     """The created path has the suffix that the service chose."""
     async with client_of(cluster) as client:
         await client.create("/q")
@@ -93,18 +96,26 @@ async def test_sequential_names_come_back(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_children_are_paged_inside(cluster: FakeCluster) -> None:
+async def test_children_are_paged_inside(cluster: MemoryCluster, monkeypatch) -> None:
     """A listing longer than a page comes back whole; an expired page starts it again."""
+    monkeypatch.setattr("coord_client.client.PAGE_CHILDREN_MAX", 3)
     async with client_of(cluster) as client:
         await client.create("/d")
         await asyncio.gather(*(client.create(f"/d/{number}") for number in range(8)))
-        cluster.expire_pages = 1
+        cluster.received.clear()
+        cluster.refusals(rq.Children).append(TooLargeError("list it in pages"))
+        delays_s = [PINNED_LISTING_MS_MAX / 1_000 + 0.1]
+        cluster.request_delay_s = lambda request, _seq: (
+            delays_s.pop() if delays_s and getattr(request, "after", "") else 0
+        )
 
         assert await client.children("/d") == [str(number) for number in range(8)]
+        pages = [it for _, it, *_ in cluster.received if type(it) is rq.Children and it.limit]
+        assert [page.after for page in pages] == ["", "2", "", "2", "5"]
 
 
 @in_virtual_time
-async def test_recursive_delete(cluster: FakeCluster) -> None:
+async def test_recursive_delete(cluster: MemoryCluster) -> None:
     """Everything below goes; without the flag a node with children stays."""
     async with client_of(cluster) as client:
         await client.create("/a/b/c/d", make_parents=True)
@@ -113,13 +124,13 @@ async def test_recursive_delete(cluster: FakeCluster) -> None:
             await client.delete("/a")
         await client.delete("/a", recursive=True)
 
-        assert set(cluster.tree.nodes) == {"/"}
+        assert set(cluster.nodes) == {"/"}
 
 
 @in_virtual_time
-async def test_acl_round_trip(cluster: FakeCluster) -> None:
+async def test_acl_round_trip(cluster: MemoryCluster) -> None:
     """An ACL that was set is returned as values."""
-    acl = (Acl(1, "world", "anyone"), Acl(31, "digest", "u:p"))
+    acl = (Acl(31, "world", "anyone"), Acl(1, "digest", "u:p"))
     async with client_of(cluster) as client:
         await client.create("/a")
         stat = await client.set_acl("/a", acl)
@@ -128,7 +139,7 @@ async def test_acl_round_trip(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_transaction_commits_at_the_end_of_its_block(cluster: FakeCluster) -> None:
+async def test_transaction_commits_at_the_end_of_its_block(cluster: MemoryCluster) -> None:
     """All operations happen in one revision; results keep their order."""
     async with client_of(cluster) as client:
         await client.create("/a", b"x")
@@ -145,7 +156,7 @@ async def test_transaction_commits_at_the_end_of_its_block(cluster: FakeCluster)
 
 
 @in_virtual_time
-async def test_transaction_whose_outcome_is_unknown_is_not_repeated(cluster: FakeCluster) -> None:
+async def test_transaction_whose_outcome_is_unknown_is_not_repeated(cluster: MemoryCluster) -> None:
     """A job that was perhaps queued, which the block has dealt with, would otherwise run twice."""
     async with client_of(cluster) as client:
         await client.create("/q")
@@ -159,7 +170,7 @@ async def test_transaction_whose_outcome_is_unknown_is_not_repeated(cluster: Fak
 
 
 @in_virtual_time
-async def test_failed_transaction_changes_nothing(cluster: FakeCluster) -> None:
+async def test_failed_transaction_changes_nothing(cluster: MemoryCluster) -> None:
     """One refused operation refuses all; the error carries each one's code."""
     async with client_of(cluster) as client:
         txn = client.transaction().create("/a").check("/missing").create("/c")
@@ -167,11 +178,11 @@ async def test_failed_transaction_changes_nothing(cluster: FakeCluster) -> None:
             await txn.commit()
 
         assert refusal.value.results == (0, NoNodeError.code, -2)
-        assert set(cluster.tree.nodes) == {"/"}
+        assert set(cluster.nodes) == {"/"}
 
 
 @in_virtual_time
-async def test_block_that_raises_commits_nothing(cluster: FakeCluster) -> None:
+async def test_block_that_raises_commits_nothing(cluster: MemoryCluster) -> None:
     """An exception inside the transaction's block discards it."""
     async with client_of(cluster) as client:
 
@@ -182,11 +193,11 @@ async def test_block_that_raises_commits_nothing(cluster: FakeCluster) -> None:
 
         with pytest.raises(KeyError):
             await discard()
-        assert set(cluster.tree.nodes) == {"/"}
+        assert set(cluster.nodes) == {"/"}
 
 
 @in_virtual_time
-async def test_chroot_is_added_and_removed(cluster: FakeCluster) -> None:
+async def test_chroot_is_added_and_removed(cluster: MemoryCluster) -> None:
     """Paths lie under the chroot on the wire and are seen without it by the caller."""
     async with client_of(cluster) as outer, client_of(cluster, chroot="/app/x") as inner:
         created = await inner.create("/a/b", make_parents=True)
@@ -200,15 +211,15 @@ async def test_chroot_is_added_and_removed(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_closing_ends_the_session(cluster: FakeCluster) -> None:
+async def test_closing_ends_the_session(cluster: MemoryCluster) -> None:
     """After close the session has ended on the server, and the client refuses to work."""
     client = client_of(cluster)
     async with client:
         session = client.session_id
         await client.create("/e", mode=CreateMode.EPHEMERAL)
 
-    assert not cluster.sessions[session].is_open
-    assert "/e" not in cluster.tree.nodes
+    assert session not in cluster.sessions
+    assert "/e" not in cluster.nodes
     assert client.state is ConnectionState.CLOSED
     with pytest.raises(MisuseError):
         await client.get("/e")
@@ -239,10 +250,10 @@ async def _cancelled_at_every_await(work: Coroutine[Any, Any, object], after_s: 
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
     """The client does not keep a session alive that nobody uses any more."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster()
     client = client_of(cluster)
     await client.start()
-    (session,) = cluster.sessions.values()
+    session = client.session_id
     if not is_reachable:
         cluster.frozen = {"n1", "n2", "n3"}
     await _cancelled_at_every_await(client.close(), after_s=0)
@@ -250,7 +261,7 @@ async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
 
     assert client.state is ConnectionState.CLOSED
     assert cluster.connections == []
-    assert session.is_open is not is_reachable
+    assert (session in cluster.sessions) is not is_reachable
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
@@ -258,7 +269,7 @@ async def test_cancelled_close_goes_on(is_reachable: bool) -> None:
 @pytest.mark.parametrize("is_reachable", [True, False])
 async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
     """Its ephemeral znodes stayed, and nothing said why."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster()
     client = await client_of(cluster).start()
     if not is_reachable:
         cluster.frozen = {"n1", "n2", "n3"}
@@ -274,26 +285,21 @@ async def test_a_close_that_times_out_is_logged(is_reachable, caplog):
 )
 async def test_close_waits_while_earlier_writes_are_answered(write_s, closing_s, is_open):
     """It gave up after 2 s on a busy cluster, and left its ephemeral znodes behind."""
-    cluster, loop = FakeCluster(), asyncio.get_running_loop()
+    cluster, loop = MemoryCluster(), asyncio.get_running_loop()
     client = await client_of(cluster, timeout_ms=10_000).start()
-    (session,), (connection,) = cluster.sessions.values(), cluster.connections
-    take, began_s = connection._take, loop.time()
-
-    def take_slowly(item):
-        loop.call_later(item[2] * write_s, lambda: connection.is_closing() or take(item))
-
-    connection._take = take_slowly
+    session, began_s = client.session_id, loop.time()
+    cluster.request_delay_s = lambda _request, seq: seq * write_s
     writes = [asyncio.ensure_future(client.create(f"/{n}", timeout_s=60)) for n in range(20)]
     await settle()
     await client.close()
 
     assert loop.time() - began_s == pytest.approx(closing_s, abs=0.1)
-    assert session.is_open is is_open
+    assert (session in cluster.sessions) is is_open
     await asyncio.gather(*writes, return_exceptions=is_open)
 
 
 @in_virtual_time
-async def test_cancelled_start_leaves_no_connection(cluster: FakeCluster) -> None:
+async def test_cancelled_start_leaves_no_connection(cluster: MemoryCluster) -> None:
     """Nobody has the client then, so nobody can close it."""
     cluster.frozen = {"n1", "n2", "n3"}
     client = client_of(cluster)
@@ -306,7 +312,7 @@ async def test_cancelled_start_leaves_no_connection(cluster: FakeCluster) -> Non
 
 
 @in_virtual_time
-async def test_requests_of_one_turn_leave_in_one_write(cluster: FakeCluster) -> None:
+async def test_requests_of_one_turn_leave_in_one_write(cluster: MemoryCluster) -> None:
     """Concurrent calls share a socket write."""
     async with client_of(cluster) as client:
         await client.create("/a")
@@ -318,7 +324,7 @@ async def test_requests_of_one_turn_leave_in_one_write(cluster: FakeCluster) -> 
 
 
 @in_virtual_time
-async def test_no_host_answers(cluster: FakeCluster) -> None:
+async def test_no_host_answers(cluster: MemoryCluster) -> None:
     """Start says why each host failed, and that nothing happened."""
     cluster.down = {"n1", "n2", "n3"}
     with pytest.raises(OperationTimeoutError, match=r"n1:2181: .*n2:2181: .*refuses") as error:
@@ -329,7 +335,9 @@ async def test_no_host_answers(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 @pytest.mark.parametrize("path", ["a", "/a/", "/a//b", "/a/../b", ""])
-async def test_bad_paths_are_refused_before_they_are_sent(cluster: FakeCluster, path: str) -> None:
+async def test_bad_paths_are_refused_before_they_are_sent(
+    cluster: MemoryCluster, path: str
+) -> None:
     """A path that the tree cannot hold costs no round trip."""
     async with client_of(cluster) as client:
         sent = len(cluster.received)
@@ -340,7 +348,7 @@ async def test_bad_paths_are_refused_before_they_are_sent(cluster: FakeCluster, 
 
 
 @in_virtual_time
-async def test_unstarted_client_is_refused(cluster: FakeCluster) -> None:
+async def test_unstarted_client_is_refused(cluster: MemoryCluster) -> None:
     """Operations before start name the remedy."""
     with pytest.raises(MisuseError, match="async with"):
         await client_of(cluster).get("/a")
@@ -348,7 +356,7 @@ async def test_unstarted_client_is_refused(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 async def test_client_is_refused_after_a_fork(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A copy of the client in a forked child must not speak for its parent's session."""
     async with client_of(cluster) as client:

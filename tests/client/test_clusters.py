@@ -6,21 +6,36 @@ import asyncio
 
 import pytest
 
+from coord.model import requests as rq
 from coord.model.errors import NotReadyError, OperationTimeoutError, SessionExpiredError
+from coord.model.features import FEATURE_LEVEL
+from coord.node.gateway.watches import subtrees
 from coord.protocol.native.client import Reply
+from coord.raft import Incarnation, Member, NodeId
 from coord_client import Client, ConnectionState, Group, Lock
 from coord_client.clusters import Identity
 from coord_client.survey import GRACE_S
-from tests.client.fake_server import FakeCluster
-from tests.client.helpers import client_of, settle, until
+from tests.client.helpers import client_of, on_both_lock_paths, settle, until
 from tests.client.virtual import fast_in_virtual_time, now_ms
+from tests.node.single import Moved, NoPeers, create
+from tests.support.memory_cluster import MemoryCluster
+
+IDS = {"new": b"\x11" * 16, "old": b"\x22" * 16}
+
+
+class Unreachable(NoPeers):
+    """The transport of a server whose peers are down."""
+
+    def send(self, _to, _messages):
+        return False
 
 
 class Network:
     """Hosts n1 to n3 lead to cluster ``old`` until they are moved to ``new``."""
 
-    def __init__(self, new_id="new"):
-        self.old, self.new = FakeCluster(3, "old"), FakeCluster(3, new_id)
+    def __init__(self, new_id="new", feature_level=FEATURE_LEVEL):
+        self.old = MemoryCluster(feature_level, cluster_id=IDS["old"])
+        self.new = MemoryCluster(feature_level, cluster_id=IDS[new_id], seed=8)
         self.moved = set()
 
     def move(self, *hosts):
@@ -40,11 +55,11 @@ class Network:
 @pytest.mark.parametrize(("new_id", "reason"), [("new", "restored or"), ("old", "older data")])
 @fast_in_virtual_time
 async def test_a_replaced_cluster_ends_the_session_and_watches_list_again(
-    new_id, reason, writes, listing_max, caplog
+    new_id, reason, writes, listing_max, caplog, monkeypatch
 ):
     """With a lower or a higher revision, listed at once or in pages."""
     net = Network(new_id)
-    net.new.listing_max = listing_max
+    monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", listing_max)
     async with client_of(net.new) as admin, net.client() as client:
         for _ in range(1 + writes):
             await admin.put("/config/mode", b"new", make_parents=True)
@@ -119,11 +134,11 @@ async def test_lagging_servers_cause_no_expiry(cluster):
     """NotReady from every host is an outage, not a new cluster."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/lock").acquire()
-        cluster.attach_refusals.extend(NotReadyError("behind") for _ in range(24))
+        cluster.refusals(rq.Connect).extend(NotReadyError("behind") for _ in range(24))
         cluster.cut()
         await client.sync()
 
-        assert not cluster.attach_refusals
+        assert not cluster.refusals(rq.Connect)
         assert hold.is_held
 
 
@@ -133,10 +148,11 @@ async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread)
     """Whichever host comes first; it opens once the stray has stopped."""
     net = Network()
     net.move("n3")
-    with pytest.raises(OperationTimeoutError, match="new at n3:2181 and old at n1:2181,n2:2181"):
+    found = f"{IDS['new'].hex()} at n3:2181 and {IDS['old'].hex()} at n1:2181,n2:2181"
+    with pytest.raises(OperationTimeoutError, match=found):
         await net.client(spread).start()
-    assert not net.old.sessions
-    assert not net.new.sessions
+    assert not net.old.sessions_opened
+    assert not net.new.sessions_opened
 
     asyncio.get_running_loop().call_later(3, net.new.kill, "n3")
     async with net.client(spread) as client:
@@ -147,7 +163,7 @@ async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread)
 async def test_stray_hosts_do_not_end_a_healthy_session(caplog):
     """Not even as the majority of the hosts, with a higher revision."""
     net = Network()
-    net.new.revision = 10**6
+    net.new.write(*(create(f"/{number}") for number in range(100)))
     async with net.client() as client:
         hold = await Lock(client, "/lock").acquire()
         net.move("n1", "n2")
@@ -155,7 +171,7 @@ async def test_stray_hosts_do_not_end_a_healthy_session(caplog):
 
         assert hold.is_held
         assert net.old.host_of(client.session_id) == "n3"
-        assert client._session.last_revision <= net.old.revision
+        assert client._session.last_revision <= net.old.revision < net.new.revision
         assert "different clusters" in caplog.text
 
 
@@ -174,7 +190,7 @@ async def test_while_only_a_stray_answers_locks_end_but_the_session_waits():
         net.old.down.clear()
         await client.sync()
         assert client.session_id == session
-        assert not net.new.sessions
+        assert not net.new.sessions_opened
 
 
 @fast_in_virtual_time
@@ -182,9 +198,9 @@ async def test_a_survivor_without_a_quorum_does_not_block_the_restored_cluster()
     """Neither for a new client nor for a running one."""
     net = Network()
     async with net.client() as running:
-        net.old.has_quorum = False
-        net.old.attach_refusals.extend(NotReadyError("no leader") for _ in range(1_000))
         net.old.kill("n1")
+        absent = tuple(Member(NodeId(number), Incarnation(number)) for number in (2, 3))
+        net.old.server = Moved(Unreachable(), absent, cluster_id=IDS["old"])
         net.move("n3")
         async with net.client() as fresh:
             assert fresh.session_id in net.new.sessions
@@ -212,10 +228,11 @@ def test_a_cluster_in_an_election_counts_as_working(reached, has_quorum):
     assert Identity.of(reply) == Identity("c", has_quorum)
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
-async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path():
+async def test_a_waiter_acquires_in_a_cluster_that_lacks_the_lock_path(feature_level):
     """The backup is older than the lock, or the cluster is empty."""
-    net = Network()
+    net = Network(feature_level=feature_level)
     async with client_of(net.old) as holder, net.client() as waiter:
         await Lock(holder, "/lock").acquire()
         waiting = asyncio.create_task(Lock(waiter, "/lock").acquire(10))

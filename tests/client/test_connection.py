@@ -21,24 +21,23 @@ from coord_client import Client, connect, transport
 from coord_client.connection import boot_clock_ms, random_spread
 from coord_client.hosts import Host
 from coord_client.resolver import Resolver
-from tests.client.fake_server import FakeCluster, FakeConnection
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 ROOT = Path(__file__).parents[2]
 
 
 class ServedSocket(asyncio.Protocol):
-    """The fake service behind a real socket."""
+    """The server behind a real socket."""
 
-    def __init__(self, cluster: FakeCluster) -> None:
+    def __init__(self, cluster: MemoryCluster) -> None:
         self._cluster = cluster
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """A client has dialled."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        self._end = FakeConnection(self._cluster, "n1", _ToSocket(transport))
-        self._cluster.connections.append(self._end)
+        self._end = self._cluster.accept("n1", _ToSocket(transport))
 
     def data_received(self, data: bytes) -> None:
         """The client sends."""
@@ -61,8 +60,8 @@ class _ToSocket:
 
 
 @asynccontextmanager
-async def served(cluster: FakeCluster, host: str = "127.0.0.1") -> AsyncIterator[int]:
-    """The port of a listening fake."""
+async def served(cluster: MemoryCluster, host: str = "127.0.0.1") -> AsyncIterator[int]:
+    """The port of a listening server."""
     loop = asyncio.get_running_loop()
     server = await loop.create_server(lambda: ServedSocket(cluster), host, 0)
     try:
@@ -72,7 +71,7 @@ async def served(cluster: FakeCluster, host: str = "127.0.0.1") -> AsyncIterator
         cluster.cut()
 
 
-async def test_operations_over_a_socket(cluster: FakeCluster) -> None:
+async def test_operations_over_a_socket(cluster: MemoryCluster) -> None:
     """Values of a megabyte pass, whatever pieces the network makes of them."""
     async with served(cluster) as port, connect(f"127.0.0.1:{port}") as client:
         data = bytes(range(256)) * 4_000
@@ -82,7 +81,7 @@ async def test_operations_over_a_socket(cluster: FakeCluster) -> None:
         assert all(node.data == data for node in nodes)
 
 
-async def test_reset_connection_is_replaced(cluster: FakeCluster) -> None:
+async def test_reset_connection_is_replaced(cluster: MemoryCluster) -> None:
     """A reset socket is redialled and the session goes on."""
     async with served(cluster) as port, connect(f"127.0.0.1:{port}") as client:
         session = client.session_id
@@ -95,7 +94,7 @@ async def test_reset_connection_is_replaced(cluster: FakeCluster) -> None:
 
 
 async def test_names_are_resolved_at_every_dial(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When the name points elsewhere, the next dial goes there."""
     answers = ["127.0.0.2", "127.0.0.1"]
@@ -114,7 +113,7 @@ async def test_names_are_resolved_at_every_dial(
 
 
 async def test_every_address_of_a_name_is_tried(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One dead address does not hide the live one behind the same name."""
 
@@ -197,7 +196,7 @@ async def test_a_silent_name_server_takes_no_thread_of_the_program(
 
 
 async def test_exit_without_threads_resolves_all_the_same(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While the interpreter exits no resolver thread can start: names resolve in place."""
 
@@ -209,7 +208,7 @@ async def test_exit_without_threads_resolves_all_the_same(
         await client.sync()
 
 
-async def test_speaking_to_something_else_is_told(cluster: FakeCluster) -> None:
+async def test_speaking_to_something_else_is_told(cluster: MemoryCluster) -> None:
     """A server that answers with another protocol is named as such in the error."""
     loop = asyncio.get_running_loop()
 
@@ -227,7 +226,7 @@ async def test_speaking_to_something_else_is_told(cluster: FakeCluster) -> None:
         server.close()
 
 
-async def test_accepting_and_hanging_up_is_a_failure(cluster: FakeCluster) -> None:
+async def test_accepting_and_hanging_up_is_a_failure(cluster: MemoryCluster) -> None:
     """A port that takes connections and closes them is backed off from, session or not."""
     loop = asyncio.get_running_loop()
     dials = 0
@@ -251,7 +250,7 @@ async def test_accepting_and_hanging_up_is_a_failure(cluster: FakeCluster) -> No
 
 
 async def test_connections_and_expiries_are_logged(
-    cluster: FakeCluster, caplog: pytest.LogCaptureFixture
+    cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Attached, lost, expired: one line each, for whoever looks."""
     caplog.set_level(logging.INFO, "coord_client")
@@ -271,7 +270,7 @@ async def test_connections_and_expiries_are_logged(
 
 
 @in_virtual_time
-async def test_defect_in_dialling_is_reported(cluster: FakeCluster) -> None:
+async def test_defect_in_dialling_is_reported(cluster: MemoryCluster) -> None:
     """An error that is no network error reaches the loop's handler instead of vanishing."""
     reported: list[dict[str, Any]] = []
     loop = asyncio.get_running_loop()

@@ -7,6 +7,7 @@ import contextlib
 
 import pytest
 
+from coord.model import requests as rq
 from coord_client import (
     Balancer,
     Catalog,
@@ -30,7 +31,6 @@ from coord_client import (
     WorkQueue,
     errors,
 )
-from tests.client.fake_server import FakeConnection
 from tests.client.helpers import client_of, settle, until
 from tests.client.virtual import fast_in_virtual_time, now_ms
 
@@ -107,18 +107,15 @@ async def copies_of(client):
 
 
 @pytest.fixture
-def slow_paths(monkeypatch):
+def slow_paths(cluster):
     """Requests for paths that start with one of these are answered five seconds late."""
-    prefixes, serve = [], FakeConnection._serve
+    prefixes = []
 
-    def serve_late(connection, xid, request, *rest):
-        is_read = type(request).__name__ in ("Get", "ListWatch")
-        if is_read and request.path.startswith(tuple(prefixes)):
-            asyncio.get_running_loop().call_later(5, serve, connection, xid, request, *rest)
-        else:
-            serve(connection, xid, request, *rest)
+    def delay_s(request, _seq):
+        is_read = isinstance(request, rq.Get | rq.ListWatch)
+        return 5 if is_read and request.path.startswith(tuple(prefixes)) else 0
 
-    monkeypatch.setattr(FakeConnection, "_serve", serve_late)
+    cluster.request_delay_s = delay_s
     return prefixes
 
 
@@ -217,7 +214,7 @@ async def test_default_that_hides_a_value_is_refused(cluster, fault, error):
     """An unusable znode does not prevent an election, but the leader can tell."""
     async with client_of(cluster) as writer:
         await writer.put("/c", b"{" if fault == "invalid" else b"1")
-    cluster.unreadable.update(["/c"] if fault == "unreadable" else [])
+    cluster.set_readable("/c", readable=fault != "unreadable")
     cluster.down.update(cluster.connect_string.split(","))
     client = Client(cluster.connect_string, dial=cluster.dial, clock_ms=now_ms, background=True)
     async with client, LiveConfig(client, "/c", default=0) as config:
@@ -234,7 +231,7 @@ async def test_default_that_hides_a_value_is_refused(cluster, fault, error):
         with pytest.raises(errors.OperationTimeoutError):
             await config.wait_loaded(60)
         assert [type(each) for each in reported] == [error]
-        cluster.unreadable.clear()
+        cluster.set_readable("/c", readable=True)
         await client.put("/c", b"2")
         assert (await loading, config.require(), config.error) == (2, 2, None)
 

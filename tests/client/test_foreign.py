@@ -9,9 +9,9 @@ import pytest
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.recipes import kind_of
 from coord_client import ForeignPathError, Group, LeaderElection, Lock
-from tests.client.fake_server import FakeCluster
-from tests.client.helpers import before_grant, client_of, settle
+from tests.client.helpers import before_grant, client_of, on_both_lock_paths, settle
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 HEX = "0123456789abcdef" * 2
 UUID = "01234567-89ab-cdef-0123-456789abcdef"
@@ -37,7 +37,7 @@ def test_contender_of_another_library_is_refused(name: str, whose: str) -> None:
 
     @in_virtual_time
     async def story() -> None:
-        cluster = FakeCluster()
+        cluster = MemoryCluster()
         async with client_of(cluster) as client:
             await client.create(f"/x/{name}", make_parents=True)
             for recipe in (Lock(client, "/x"), LeaderElection(client, "/x", "me")):
@@ -50,8 +50,9 @@ def test_contender_of_another_library_is_refused(name: str, whose: str) -> None:
     story()
 
 
+@on_both_lock_paths
 @in_virtual_time
-async def test_other_data_is_refused(cluster: FakeCluster) -> None:
+async def test_other_data_is_refused(cluster: MemoryCluster) -> None:
     """A node that somebody keeps data in does not become a lock."""
     async with client_of(cluster) as client:
         await client.create("/x", b"precious")
@@ -60,8 +61,9 @@ async def test_other_data_is_refused(cluster: FakeCluster) -> None:
         assert (await client.get("/x")).data == b"precious"
 
 
+@on_both_lock_paths
 @in_virtual_time
-async def test_latecomer_is_seen_by_the_next_contender(cluster: FakeCluster) -> None:
+async def test_latecomer_is_seen_by_the_next_contender(cluster: MemoryCluster) -> None:
     """A path that is ours already: a foreign node that appears stops whoever asks next, and the
     refused contender leaves the queue."""
     async with client_of(cluster) as one, client_of(cluster) as two, Lock(one, "/x"):
@@ -73,8 +75,9 @@ async def test_latecomer_is_seen_by_the_next_contender(cluster: FakeCluster) -> 
         assert await one.children("/x") == [KAZOO, *queue]
 
 
+@on_both_lock_paths
 @in_virtual_time
-async def test_waiting_contender_is_stopped(cluster: FakeCluster) -> None:
+async def test_waiting_contender_is_stopped(cluster: MemoryCluster) -> None:
     """It was in the queue before the foreign node came: when its turn comes it is not granted."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
@@ -88,21 +91,16 @@ async def test_waiting_contender_is_stopped(cluster: FakeCluster) -> None:
         assert await one.children("/x") == [KAZOO]
 
 
+@on_both_lock_paths
 @in_virtual_time
-async def test_grant_beside_a_foreign_node_is_given_back(cluster: FakeCluster) -> None:
+async def test_grant_beside_a_foreign_node_is_given_back(cluster: MemoryCluster) -> None:
     """One that appears between the last listing and the grant is seen after it; the holder record
     goes again."""
     async with client_of(cluster) as client:
-        await client.create(f"/y/{KAZOO}", make_parents=True)
-
-        def meddle() -> None:
-            cluster.tree.nodes["/x/" + KAZOO] = cluster.tree.nodes["/y/" + KAZOO]
-            cluster.tree.nodes["/x"].children.add(KAZOO)
-
         async with Lock(client, "/x"):
             waiting = asyncio.ensure_future(Lock(client, "/x").acquire())
             await asyncio.sleep(1)
-            before_grant(cluster, meddle)
+            before_grant(cluster, lambda: cluster.create(f"/x/{KAZOO}"))
         with pytest.raises(ForeignPathError, match="kazoo"):
             await waiting
         await settle()
@@ -110,7 +108,7 @@ async def test_grant_beside_a_foreign_node_is_given_back(cluster: FakeCluster) -
 
 
 @in_virtual_time
-async def test_followers_of_an_election_are_told(cluster: FakeCluster) -> None:
+async def test_followers_of_an_election_are_told(cluster: MemoryCluster) -> None:
     """leaders() does not show a leader where others elect one too."""
     async with client_of(cluster) as client, LeaderElection(client, "/x", "me"):
         await client.create(f"/x/{KAZOO}")
@@ -119,7 +117,7 @@ async def test_followers_of_an_election_are_told(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_group_refuses_contenders(cluster: FakeCluster) -> None:
+async def test_group_refuses_contenders(cluster: MemoryCluster) -> None:
     """Nodes of another recipe are no members: joining, listing and viewing say so."""
     async with client_of(cluster) as client:
         group = Group(client, "/g")
@@ -138,7 +136,7 @@ async def test_group_refuses_contenders(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_member_is_not_named_like_a_contender(cluster: FakeCluster) -> None:
+async def test_member_is_not_named_like_a_contender(cluster: MemoryCluster) -> None:
     """A name that another library gives its nodes would be taken for its own."""
     async with client_of(cluster) as client:
         with pytest.raises(BadArgumentsError, match="Curator"):

@@ -1,4 +1,4 @@
-"""Group membership against the fake service, in virtual time."""
+"""Group membership against a real server, in virtual time."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import random
 
 import pytest
 
+from coord.model import requests as rq
 from coord.model.errors import (
     ConnectionLostError,
     MisuseError,
@@ -18,20 +19,20 @@ from coord.model.errors import (
 )
 from coord_client import Group, watches
 from coord_client.recipes import Membership
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle, until
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 HOSTS = {"n1", "n2", "n3"}
 
 
-def members_of(cluster: FakeCluster, path: str) -> list[str]:
+def members_of(cluster: MemoryCluster, path: str) -> list[str]:
     """Who is below a group's node."""
-    return sorted(cluster.tree.nodes[path].children)
+    return sorted(cluster.nodes[path].children)
 
 
 @in_virtual_time
-async def test_group_members_come_and_go(cluster: FakeCluster) -> None:
+async def test_group_members_come_and_go(cluster: MemoryCluster) -> None:
     """A live view follows joins, updates, leaves and expiries."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         group = Group(one, "/g")
@@ -51,7 +52,7 @@ async def test_group_members_come_and_go(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 async def test_a_view_that_nobody_looks_at_stays_current(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """More changes than a stream buffers, then a look: who left is not shown, nor is anything that
     is still to be waited for."""
@@ -76,7 +77,7 @@ async def test_a_view_that_nobody_looks_at_stays_current(
 
 
 @in_virtual_time
-async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: FakeCluster) -> None:
+async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: MemoryCluster) -> None:
     """Nothing will change there any more."""
     async with client_of(cluster) as client:
         async with Group(client, "/g").view() as view:
@@ -87,7 +88,7 @@ async def test_leaving_a_view_lets_go_of_who_waits_for_it(cluster: FakeCluster) 
 
 
 @in_virtual_time
-async def test_closing_cancels_nobody_else(cluster: FakeCluster) -> None:
+async def test_closing_cancels_nobody_else(cluster: MemoryCluster) -> None:
     """Who waits in an outage hears of the client's end as an error, or is done with it."""
     client = client_of(cluster)
     await client.start()
@@ -106,7 +107,7 @@ async def test_closing_cancels_nobody_else(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_membership_is_renewed_after_an_expiry(cluster: FakeCluster) -> None:
+async def test_membership_is_renewed_after_an_expiry(cluster: MemoryCluster) -> None:
     """A member whose session ended joins again with the next session."""
     async with client_of(cluster) as client:
         async with await Group(client, "/g").join("a", b"1") as member:
@@ -114,12 +115,12 @@ async def test_membership_is_renewed_after_an_expiry(cluster: FakeCluster) -> No
             cluster.expire(first)
             await until(lambda: client.session_id != first and member.is_member)
 
-            assert cluster.tree.nodes["/g/a"].owner == client.session_id
+            assert cluster.nodes["/g/a"].stat.ephemeral_owner == client.session_id
         assert members_of(cluster, "/g") == []
 
 
 @in_virtual_time
-async def test_taken_name_is_refused_or_waited_for(cluster: FakeCluster) -> None:
+async def test_taken_name_is_refused_or_waited_for(cluster: MemoryCluster) -> None:
     """A restarted process can wait for its predecessor's session to end."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await Group(one, "/g").join("a", b"old")
@@ -132,15 +133,15 @@ async def test_taken_name_is_refused_or_waited_for(cluster: FakeCluster) -> None
         await one.close()
         await joining
 
-        assert not cluster.sessions[one_session].is_open
-        assert cluster.tree.nodes["/g/a"].data == b"new"
+        assert one_session not in cluster.sessions
+        assert cluster.nodes["/g/a"].data == b"new"
 
 
 @in_virtual_time
 async def test_cancelled_join_leaves_nothing_behind() -> None:
     """Whenever joining is cancelled, the group is empty in the end."""
     for turns in range(30):
-        cluster = FakeCluster()
+        cluster = MemoryCluster()
         async with client_of(cluster) as client:
             joining = asyncio.ensure_future(Group(client, "/g").join("a"))
             for turn in range(turns):
@@ -153,11 +154,11 @@ async def test_cancelled_join_leaves_nothing_behind() -> None:
                 await outcome.leave()
             await client.sync()
             await settle()
-            await until(lambda: "/g/a" not in cluster.tree.nodes)  # noqa: B023  # awaited here
+            await until(lambda: "/g/a" not in cluster.nodes)  # noqa: B023  # awaited here
 
 
 @in_virtual_time
-async def test_leaving_spares_a_namesake(cluster: FakeCluster) -> None:
+async def test_leaving_spares_a_namesake(cluster: MemoryCluster) -> None:
     """A member whose node another has replaced does not delete the other's node."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         member = await Group(one, "/g").join("a")
@@ -165,11 +166,11 @@ async def test_leaving_spares_a_namesake(cluster: FakeCluster) -> None:
         await Group(two, "/g").join("a", b"two")
         await member.leave()
 
-        assert cluster.tree.nodes["/g/a"].data == b"two"
+        assert cluster.nodes["/g/a"].data == b"two"
 
 
 @in_virtual_time
-async def test_update_spares_a_namesake(cluster: FakeCluster) -> None:
+async def test_update_spares_a_namesake(cluster: MemoryCluster) -> None:
     """What a member says after its name went to another is kept until it joins again."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Group(one, "/g").join("a", b"old")
@@ -178,18 +179,18 @@ async def test_update_spares_a_namesake(cluster: FakeCluster) -> None:
         cluster.expire(one.session_id)
         new = await joining
         await old.update(b"old, updated")
-        assert cluster.tree.nodes["/g/a"].data == b"new"
+        assert cluster.nodes["/g/a"].data == b"new"
 
         await new.leave()
         await until(lambda: old.is_member)
-        assert cluster.tree.nodes["/g/a"].data == b"old, updated"
+        assert cluster.nodes["/g/a"].data == b"old, updated"
 
 
 @in_virtual_time
 async def test_update_while_a_member_joins_again_is_not_lost() -> None:
     """Whenever it comes: before, during or after the create that carries the old data."""
     for turns in range(30):
-        cluster = FakeCluster()
+        cluster = MemoryCluster()
         async with client_of(cluster) as client:
             member = await Group(client, "/g").join("a", b"old")
             cluster.expire(client.session_id)
@@ -198,24 +199,24 @@ async def test_update_while_a_member_joins_again_is_not_lost() -> None:
             await member.update(b"new")
             await asyncio.sleep(1)
 
-            assert cluster.tree.nodes["/g/a"].data == b"new"
+            assert cluster.nodes["/g/a"].data == b"new"
 
 
 @in_virtual_time
 async def test_member_refused_once_joins_all_the_same(
-    cluster: FakeCluster, caplog: pytest.LogCaptureFixture
+    cluster: MemoryCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A full disk, or a group that was deleted, is told and outlasted."""
     async with client_of(cluster) as client:
         member = await Group(client, "/g").join("a")
-        cluster.refusals.append(NoSpaceError("the disk is full"))
+        cluster.refusals(rq.Create).append(NoSpaceError("the disk is full"))
         cluster.expire(client.session_id)
         await asyncio.sleep(1)
-        assert cluster.tree.nodes["/g/a"].owner == client.session_id
+        assert cluster.nodes["/g/a"].stat.ephemeral_owner == client.session_id
         cluster.expire(client.session_id)
         cluster.remove("/g")
         await asyncio.sleep(1)
-        assert cluster.tree.nodes["/g/a"].owner == client.session_id
+        assert cluster.nodes["/g/a"].stat.ephemeral_owner == client.session_id
 
         assert member.is_member
     assert "/g/a" in caplog.text
@@ -226,7 +227,7 @@ async def test_member_refused_once_joins_all_the_same(
 @pytest.mark.parametrize("is_cancelled", [True, False])
 async def test_leaving_during_an_outage_goes_on_in_the_background(is_cancelled: bool) -> None:
     """The caller waits no longer than it wants; the member goes once the service is back."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster()
     async with client_of(cluster) as client:
         member = await Group(client, "/g").join("a")
         cluster.down = set(HOSTS)

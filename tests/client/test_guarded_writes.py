@@ -8,7 +8,7 @@ import math
 import pytest
 
 from coord_client import ConnectionState, Lock, WorkQueue, errors
-from tests.client.helpers import client_of, until
+from tests.client.helpers import client_of, on_both_lock_paths, until
 from tests.client.virtual import fast_in_virtual_time
 
 
@@ -23,6 +23,7 @@ def write(client, hold):
     return client.transaction().add(hold.guard()).put("/data", b"").commit(math.inf)
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("chroot", ["", "/app"])
 @pytest.mark.parametrize("is_sent", [False, True])
 @fast_in_virtual_time
@@ -46,6 +47,7 @@ async def test_the_wait_ends_with_the_hold(cluster, chroot, is_sent):
         assert caught.value.definite is not is_sent
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_a_write_after_the_loss(cluster):
     """It fails at once in an outage, and is not sent later. A server's answer is still awaited."""
@@ -63,6 +65,7 @@ async def test_a_write_after_the_loss(cluster):
         assert await client.exists("/data") is None
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_a_short_outage_fails_no_write(cluster):
     """The hold outlasts it."""
@@ -73,6 +76,7 @@ async def test_a_short_outage_fails_no_write(cluster):
         assert await client.exists("/data")
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_an_acknowledgement_is_a_guarded_write(cluster):
     """It has the job's guard."""

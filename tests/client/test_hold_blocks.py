@@ -10,7 +10,7 @@ import pytest
 from coord_client import Client, LeaderElection, Lock, MultiLock, Semaphore
 from coord_client.errors import MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of
+from tests.client.helpers import client_of, on_both_lock_paths
 from tests.client.virtual import fast_in_virtual_time
 
 LOCKS = {
@@ -27,6 +27,7 @@ def blocking(cluster):
         yield client
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @pytest.mark.parametrize("timeout_s", [0, 30])
 @fast_in_virtual_time
@@ -42,6 +43,7 @@ async def test_asyncio_block_with_a_timeout(cluster, kind, timeout_s):
         assert await lock.acquire_nowait() is not None
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @fast_in_virtual_time
 async def test_asyncio_block_without_await(cluster, kind):
@@ -68,6 +70,7 @@ def test_blocking_block_with_a_timeout(blocking, kind, timeout_s):
     assert lock.acquire_nowait() is not None
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_plain_with_gives_an_asyncio_hold_back(cluster):
     """The program has no other reference to the hold."""
@@ -78,6 +81,7 @@ async def test_plain_with_gives_an_asyncio_hold_back(cluster):
         assert await lock.acquire(timeout_s=30)
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_a_call_in_the_wrong_statement_says_what_to_write(cluster):
     """Both raised a TypeError about protocols. Neither takes the lock."""
@@ -91,6 +95,7 @@ async def test_a_call_in_the_wrong_statement_says_what_to_write(cluster):
         assert await asyncio.create_task(lock.acquire_nowait())
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("method", ["acquire", "acquire_nowait"])
 @fast_in_virtual_time
 async def test_a_helper_that_awaits_only_coroutines_acquires(cluster, method):
@@ -110,6 +115,7 @@ async def test_async_with_gives_a_blocking_hold_back(blocking):
     assert lock.acquire(timeout_s=30)
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_is_leader(cluster):
     """It follows a win, a loss and a resignation, and belongs to the object."""

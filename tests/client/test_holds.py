@@ -11,13 +11,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.model.errors import OperationTimeoutError
+from coord.model.limits import TICK_MS
 from coord_client import Client, Hold, Lock
 from coord_client.connection import Link
 from coord_client.hosts import Host
 from coord_client.settings import SessionSettings
-from tests.client.fake_server import FakeCluster, FakeConnection
-from tests.client.helpers import settle
+from tests.client.helpers import LOCK_LEVELS, on_both_lock_paths, settle
 from tests.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms
+from tests.support.memory_cluster import Connection, MemoryCluster
 
 TIMEOUT_MS: Final = 3_000
 CLIENTS: Final = 3
@@ -37,13 +38,13 @@ OUTAGES = st.lists(
 class Contender:
     """A client that takes the lock again and again, on a network of its own."""
 
-    def __init__(self, cluster: FakeCluster) -> None:
+    def __init__(self, cluster: MemoryCluster) -> None:
         self._cluster = cluster
         self.is_refused = False
         self.is_mute = self.is_deaf = False
         self.hold: Hold | None = None
         self.tokens: list[int] = []
-        self.connections: list[FakeConnection] = []
+        self.connections: list[Connection] = []
         self.client = Client(
             cluster.connect_string,
             SessionSettings(timeout_ms=TIMEOUT_MS),
@@ -60,7 +61,7 @@ class Contender:
         self.connections.append(self._cluster.connections[-1])
         self._disturb(self.connections[-1])
 
-    def _disturb(self, connection: FakeConnection) -> None:
+    def _disturb(self, connection: Connection) -> None:
         connection.is_mute, connection.is_deaf = self.is_mute, self.is_deaf
 
     def fault(self, kind: str, *, on: bool) -> None:
@@ -91,14 +92,29 @@ async def _outage(contender: Contender, kind: str, at_s: float, length_s: float)
     contender.fault(kind, on=False)
 
 
+async def _expire_without_grace(cluster: MemoryCluster) -> None:
+    """The leader's grace period would hide a client that keeps its hold a little too long."""
+    while True:
+        with cluster.running() as node:
+            left_ms = {
+                session: deadline_ms - node.clock.monotonic_ms()
+                for session, deadline_ms in node.liveness.expiry.deadlines()
+            }
+        for session in [session for session, it in left_ms.items() if it < 0]:
+            cluster.expire(session)
+        await asyncio.sleep((max(0, min(left_ms.values(), default=0)) + TICK_MS) / 1_000)
+
+
 @settings(max_examples=40)
-@given(OUTAGES)
+@given(st.sampled_from(LOCK_LEVELS), OUTAGES)
 @fast_in_virtual_time
-async def test_no_two_clients_believe_to_hold(plan: list[tuple[int, str, float, float]]) -> None:
+async def test_no_two_clients_believe_to_hold(
+    feature_level: int, plan: list[tuple[int, str, float, float]]
+) -> None:
     """Sessions end after their timeout of silence, clients are cut off in one direction or both:
     at every moment at most one of them answers True, tokens only grow, and in the end the lock is
     taken again."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster(feature_level)
     contenders = [Contender(cluster) for _ in range(CLIENTS)]
     loop = asyncio.get_running_loop()
     for contender in contenders:
@@ -108,10 +124,10 @@ async def test_no_two_clients_believe_to_hold(plan: list[tuple[int, str, float, 
         asyncio.ensure_future(_outage(contenders[who], kind, at_s, length_s))
         for who, kind, at_s, length_s in plan
     ]
+    tasks.append(asyncio.ensure_future(_expire_without_grace(cluster)))
     grants = 0
     while loop.time() < 1_000 + END_S:
         await asyncio.sleep(0.02)
-        cluster.expire_overdue(loop.time())
         holding = [each for each in contenders if each.hold is not None and each.hold.is_held]
         assert len(holding) <= 1, "two clients believe to hold"
         if loop.time() < 1_000 + END_S - 12:
@@ -141,15 +157,16 @@ class Machine:
         """Be suspended, and wake at once in the loop's time."""
         self._slept_ms += seconds * 1_000
 
-    def client_of(self, cluster: FakeCluster) -> Client:
+    def client_of(self, cluster: MemoryCluster) -> Client:
         """A client that runs here."""
         return Client(
             cluster.connect_string, dial=cluster.dial, clock_ms=self.clock_ms, spread=lambda: 0.0
         )
 
 
+@on_both_lock_paths
 @in_virtual_time
-async def test_holder_that_slept_learns_of_its_loss_on_waking(cluster: FakeCluster) -> None:
+async def test_holder_that_slept_learns_of_its_loss_on_waking(cluster: MemoryCluster) -> None:
     """A leader whose laptop was closed would otherwise work on beside the next one."""
     machine = Machine()
     async with machine.client_of(cluster) as client:
@@ -164,7 +181,7 @@ async def test_holder_that_slept_learns_of_its_loss_on_waking(cluster: FakeClust
 
 
 @in_virtual_time
-async def test_sleep_counts_towards_a_request_s_time(cluster: FakeCluster) -> None:
+async def test_sleep_counts_towards_a_request_s_time(cluster: MemoryCluster) -> None:
     """A caller would otherwise wait for its whole time again after waking."""
     machine = Machine()
     async with machine.client_of(cluster) as client:

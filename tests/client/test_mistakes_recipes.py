@@ -31,7 +31,7 @@ from coord_client import (
 )
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.client.helpers import WRONG_WITH, client_of
+from tests.client.helpers import WRONG_WITH, client_of, on_both_lock_paths
 from tests.client.virtual import fast_in_virtual_time
 
 SELF_WAIT = "already holds; locks are not reentrant"
@@ -41,7 +41,7 @@ STILL_RUNNING = "is still running .* after it was told to stop"
 @pytest.fixture
 def blocking(cluster, request):
     """A blocking client."""
-    cluster.tree.clock = time.time
+    cluster.set_wall_clock(time.time)
     options = getattr(request, "param", {})
     with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial, **options)) as client:
         yield client
@@ -189,6 +189,7 @@ async def test_leader_that_ends_badly(cluster, caplog, work, advice):
     assert advice in caplog.text
 
 
+@pytest.mark.usefixtures("for_hours")
 @pytest.mark.parametrize("runner", ASYNC_RUNNERS)
 @pytest.mark.parametrize("reason", ["loss", "shutdown"])
 @pytest.mark.usefixtures("wall_clock")
@@ -271,6 +272,7 @@ CONFLICTS = [
 ]
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize(("outer", "inner"), CONFLICTS)
 @fast_in_virtual_time
 async def test_task_waits_for_itself(cluster, caplog, outer, inner):
@@ -341,6 +343,7 @@ async def _client_not_started(client, _):
     await Lock(Client("n1"), "/r").acquire()
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize(
     ("mistake", "advice"),
     [
@@ -380,6 +383,7 @@ async def test_waiting_for_other_tasks_is_quiet(cluster, caplog, permits):
     assert not caplog.messages
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize(
     ("outer", "inner"),
     [
@@ -397,6 +401,7 @@ def test_thread_waits_for_itself(blocking, outer, inner):
         assert inner(blocking).acquire(timeout_s=30).is_held
 
 
+@on_both_lock_paths
 def test_waiting_for_another_thread_is_quiet(blocking, caplog):
     """The threads share a client, but not their holds."""
     with blocking.lock("/r"), ThreadPoolExecutor(1) as other, pytest.raises(OperationTimeoutError):

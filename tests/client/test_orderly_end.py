@@ -25,14 +25,14 @@ from coord_client import (
     errors,
 )
 from coord_client.sync import OperationCancelledError, SyncClient
-from tests.client.helpers import client_of
+from tests.client.helpers import client_of, on_both_lock_paths
 from tests.client.scheduling import StuckPool
 from tests.client.virtual import fast_in_virtual_time
 from tests.polling import HANG_AFTER_S, until, wait_until
 
 
 def real_time_client(cluster, stop_timeout_s=HANG_AFTER_S):
-    """A client of the fake service for a test that uses threads."""
+    """A client for a test that uses threads."""
     return Client(cluster.connect_string, dial=cluster.dial, stop_timeout_s=stop_timeout_s)
 
 
@@ -42,8 +42,8 @@ def blocking_client(cluster, stop_timeout_s=HANG_AFTER_S):
 
 
 def is_any_session_open(cluster):
-    """Whether the fake service still has a session."""
-    return any(session.is_open for session in cluster.sessions.values())
+    """Whether the server still has a session."""
+    return bool(cluster.sessions)
 
 
 class Step:
@@ -147,6 +147,7 @@ async def abandon(step):
         await asyncio.wait_for(call, 0)
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("is_same_object", [False, True])
 async def test_the_caller_gets_its_lock_again_after_the_thread(cluster, step, is_same_object):
     """It waits like any other contender."""
@@ -159,6 +160,7 @@ async def test_the_caller_gets_its_lock_again_after_the_thread(cluster, step, is
             assert step.may_end.is_set()
 
 
+@on_both_lock_paths
 async def test_abandoned_work_keeps_a_hold_for_a_limited_time(cluster, caplog, step):
     """A call that hung kept the lock for ever. Its guard now fails, and a warning names it."""
     async with real_time_client(cluster, 0.05) as client:
@@ -205,7 +207,8 @@ async def test_a_job_with_abandoned_work(cluster, step, is_failed):
 
 async def test_a_schedule_goes_on_after_abandoned_work(cluster, step):
     """Only the run is told to stop."""
-    cluster.tree.clock, runs = time.time, []
+    cluster.set_wall_clock(time.time)
+    runs = []
 
     async def work(run):
         runs.append(run)
@@ -227,6 +230,7 @@ def test_bad_stop_timeout(seconds):
         connect(stop_timeout_s=seconds)
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("ending", ["cancel", "timeout around", "timeout inside"])
 async def test_a_lock_stays_for_its_own_call_in_anyios_pool(cluster, step, ending):
     """FastAPI's ``run_in_threadpool`` uses that pool. Another request's call does not count."""
@@ -260,6 +264,7 @@ async def test_a_lock_stays_for_its_own_call_in_anyios_pool(cluster, step, endin
             await other
 
 
+@on_both_lock_paths
 async def test_a_lock_stays_for_a_call_that_anyios_timeout_abandons(cluster, step):
     """Its TimeoutError has the cancellation as its context, and no cause."""
     async with real_time_client(cluster) as client:
@@ -295,6 +300,7 @@ async def test_a_released_hold_waits_for_no_call(cluster, step):
         await call
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("is_default", [False, True])
 async def test_a_cancelled_call_that_has_not_started_is_dropped(cluster, step, is_default):
     """The block does not wait for the unrelated call that occupies the executor."""
@@ -593,6 +599,7 @@ def test_slow_work_keeps_the_session_after_the_block(cluster, step):
         assert client.work_queue("/q").size() == 0, "the job's acknowledgement was refused"
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("error", [None, OSError, KeyboardInterrupt])
 def test_only_a_signal_keeps_a_lock_for_a_pool(cluster, step, error):
     """The block ends all the same, because this program stops the call only afterwards."""

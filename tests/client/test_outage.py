@@ -17,7 +17,7 @@ from coord_client import (
     errors,
 )
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of
+from tests.client.helpers import client_of, on_both_lock_paths
 from tests.client.virtual import fast_in_virtual_time, now_ms
 
 
@@ -49,6 +49,7 @@ async def test_background_client_connects_when_the_cluster_starts(cluster, caplo
 @fast_in_virtual_time
 async def test_rejected_credential_closes_a_background_client(cluster):
     """A queued write is not sent without the identity."""
+    cluster.add_user("alice", "another password")
     async with background_client(cluster, auth=[("digest", "alice:wrong")]) as client:
         write, wait = await asyncio.gather(
             client.create("/a"), client.wait_connected(), return_exceptions=True
@@ -111,6 +112,7 @@ async def test_run_forever_leads_again_after_an_outage(cluster, reaction, caplog
     assert ("ZeroDivisionError" in caplog.text) == (reaction == "has a bug")
 
 
+@pytest.mark.usefixtures("for_hours")
 @pytest.mark.parametrize("good_term", ["returns", "fails after an hour"])
 @fast_in_virtual_time
 async def test_run_forever_backs_off_while_the_work_fails(cluster, good_term):
@@ -141,6 +143,7 @@ async def test_run_forever_backs_off_while_the_work_fails(cluster, good_term):
 @fast_in_virtual_time
 async def test_run_forever_raises_permanent_errors(cluster):
     """Retrying would hide them."""
+    cluster.add_user("alice", "another password")
     async with background_client(cluster, auth=[("digest", "alice:wrong")]) as client:
         with pytest.raises(errors.AuthFailedError):
             await LeaderElection(client, "/e", "me").run_forever(lambda hold: hold.wait_lost())
@@ -236,6 +239,7 @@ async def test_service_starts_without_a_cluster(cluster):
     await asyncio.wait([service])
 
 
+@on_both_lock_paths
 @fast_in_virtual_time
 async def test_blocks_of_a_shared_lock_never_overlap(cluster):
     """Not after an expiry either, and a cancelled waiter does not block the others."""

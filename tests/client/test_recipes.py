@@ -1,4 +1,4 @@
-"""Lock and election against the fake service, in virtual time."""
+"""Lock and election against a real server, in virtual time."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from coord.model.acl import OPEN
 from coord.model.errors import (
     GuardError,
     MisuseError,
@@ -14,13 +15,16 @@ from coord.model.errors import (
     OperationTimeoutError,
     TransactionError,
 )
-from coord.model.requests import Create
+from coord.model.features import LOCK_WAITER_LEVEL
+from coord.model.requests import Create, Multi
 from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock, Semaphore
-from tests.client.fake_server import FakeCluster
-from tests.client.helpers import before_grant, client_of, settle, until
+from tests.client.helpers import before_grant, client_of, on_both_lock_paths, settle, until
 from tests.client.virtual import in_virtual_time, now_ms
+from tests.support.memory_cluster import MemoryCluster
 
 HOSTS = {"n1", "n2", "n3"}
+
+pytestmark = on_both_lock_paths
 
 
 def held(hold: Hold) -> bool:
@@ -28,13 +32,13 @@ def held(hold: Hold) -> bool:
     return hold.is_held
 
 
-def contender_names(cluster: FakeCluster, path: str) -> list[str]:
+def contender_names(cluster: MemoryCluster, path: str) -> list[str]:
     """What is below a recipe's node."""
-    return sorted(cluster.tree.nodes[path].children)
+    return sorted(cluster.nodes[path].children)
 
 
 @in_virtual_time
-async def test_lock_excludes_and_passes_on(cluster: FakeCluster) -> None:
+async def test_lock_excludes_and_passes_on(cluster: MemoryCluster) -> None:
     """The second holder is granted the lock when the first releases it, with a greater token."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/locks/x") as first:
@@ -52,7 +56,7 @@ async def test_lock_excludes_and_passes_on(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_token_is_the_revision_of_the_grant(cluster: FakeCluster) -> None:
+async def test_token_is_the_revision_of_the_grant(cluster: MemoryCluster) -> None:
     """It is the holder record's mzxid, not the contender's czxid, and the holder is visible."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/x", b"one"):
@@ -68,12 +72,12 @@ async def test_token_is_the_revision_of_the_grant(cluster: FakeCluster) -> None:
             hold.token,
             two.session_id,
         )
-        assert hold.token == cluster.tree.nodes["/x/holder"].mzxid
-        assert hold.token > cluster.tree.nodes["/other"].mzxid
+        assert hold.token == cluster.nodes["/x/holder"].stat.mzxid
+        assert hold.token > cluster.nodes["/other"].stat.mzxid
 
 
 @in_virtual_time
-async def test_contenders_are_served_in_order(cluster: FakeCluster) -> None:
+async def test_contenders_are_served_in_order(cluster: MemoryCluster) -> None:
     """Ten waiting clients get the lock in the order they asked, one at a time."""
     order: list[int] = []
     inside = 0
@@ -96,7 +100,7 @@ async def test_contenders_are_served_in_order(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_guard_stops_a_deposed_holder(cluster: FakeCluster) -> None:
+async def test_guard_stops_a_deposed_holder(cluster: MemoryCluster) -> None:
     """A transaction with the guard of a hold that was handed over changes nothing."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Lock(one, "/x").acquire()
@@ -108,11 +112,11 @@ async def test_guard_stops_a_deposed_holder(cluster: FakeCluster) -> None:
                 await one.transaction().add(old.guard()).create("/forbidden").commit()
 
     assert refusal.value.results[0] == GuardError.code
-    assert "/forbidden" not in cluster.tree.nodes
+    assert "/forbidden" not in cluster.nodes
 
 
 @in_virtual_time
-async def test_a_session_that_has_ended_is_no_obstacle(cluster: FakeCluster) -> None:
+async def test_a_session_that_has_ended_is_no_obstacle(cluster: MemoryCluster) -> None:
     """Who comes back to a recipe before it has heard of the end of its session stands in line with
     the next one; it is not its caller's affair."""
     async with client_of(cluster) as client:
@@ -125,7 +129,7 @@ async def test_a_session_that_has_ended_is_no_obstacle(cluster: FakeCluster) -> 
 
 
 @in_virtual_time
-async def test_expired_holder_learns_and_another_is_granted(cluster: FakeCluster) -> None:
+async def test_expired_holder_learns_and_another_is_granted(cluster: MemoryCluster) -> None:
     """When the session ends the hold is lost and the next in line is granted it."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         old = await Lock(one, "/x").acquire()
@@ -141,7 +145,7 @@ async def test_expired_holder_learns_and_another_is_granted(cluster: FakeCluster
 
 
 @in_virtual_time
-async def test_isolated_holder_knows_by_its_own_clock(cluster: FakeCluster) -> None:
+async def test_isolated_holder_knows_by_its_own_clock(cluster: MemoryCluster) -> None:
     """Cut off, the holder gives up before the service's timeout can have run out."""
     async with client_of(cluster, timeout_ms=6_000) as client:
         hold = await Lock(client, "/x").acquire()
@@ -162,7 +166,7 @@ async def test_isolated_holder_knows_by_its_own_clock(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_node_failures_lose_no_hold(cluster: FakeCluster) -> None:
+async def test_node_failures_lose_no_hold(cluster: MemoryCluster) -> None:
     """The session moves from node to node; the hold stays, with its token."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
@@ -177,7 +181,7 @@ async def test_node_failures_lose_no_hold(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_record_deleted_by_force_ends_the_hold(cluster: FakeCluster) -> None:
+async def test_record_deleted_by_force_ends_the_hold(cluster: MemoryCluster) -> None:
     """An operator who deletes the holder record ends the hold; the holder hears of it."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
@@ -189,7 +193,7 @@ async def test_record_deleted_by_force_ends_the_hold(cluster: FakeCluster) -> No
 
 
 @in_virtual_time
-async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: FakeCluster) -> None:
+async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: MemoryCluster) -> None:
     """If the holder's contender is deleted, the next contender still waits for the record to go."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
@@ -206,7 +210,7 @@ async def test_contender_deleted_by_force_does_not_break_exclusion(cluster: Fake
 
 @in_virtual_time
 async def test_contender_deleted_right_before_the_grant_is_not_granted(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """The grant checks the contender in the same transaction; the program queues again."""
     async with client_of(cluster) as client:
@@ -222,7 +226,7 @@ async def test_contender_deleted_right_before_the_grant_is_not_granted(
 
 
 @in_virtual_time
-async def test_each_contender_watches_only_the_one_before_it(cluster: FakeCluster) -> None:
+async def test_each_contender_watches_only_the_one_before_it(cluster: MemoryCluster) -> None:
     """A release wakes one waiting program, not all of them."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
@@ -231,11 +235,9 @@ async def test_each_contender_watches_only_the_one_before_it(cluster: FakeCluste
             waiting.append(asyncio.ensure_future(Lock(client, "/x").acquire()))
             await settle()
         await asyncio.sleep(1)
-        (connection,) = cluster.connections
-        watched = sorted(stream.path for stream in connection.streams.values())
         queue = contender_names(cluster, "/x")
 
-        assert watched == ["/x/" + name for name in (*queue[:4], "holder")]
+        assert cluster.watched == ["/x/" + name for name in (*queue[:4], "holder")]
         for each in waiting:
             each.cancel()
         await hold.release()
@@ -243,7 +245,7 @@ async def test_each_contender_watches_only_the_one_before_it(cluster: FakeCluste
 
 
 @in_virtual_time
-async def test_overwritten_record_ends_the_hold(cluster: FakeCluster) -> None:
+async def test_overwritten_record_ends_the_hold(cluster: MemoryCluster) -> None:
     """A record that somebody has written to is another grant: guards fail, so the hold is over."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
@@ -254,14 +256,14 @@ async def test_overwritten_record_ends_the_hold(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: FakeCluster) -> None:
+async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: MemoryCluster) -> None:
     """A holder that returns after its record and contender were removed by hand deletes nothing."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
         await settle()
         cluster.down = set(HOSTS)
-        next(c for c in cluster.connections if c.session_id == one.session_id).reset()
+        cluster.connection_of(one.session_id).reset()
         cluster.remove("/x/holder")
         cluster.remove("/x/c-0000000000")
         successor = await waiting
@@ -271,18 +273,18 @@ async def test_clearing_away_a_lost_hold_spares_its_successor(cluster: FakeClust
         await settle()
 
         assert held(successor)
-        assert cluster.tree.nodes["/x/holder"].mzxid == successor.token
+        assert cluster.nodes["/x/holder"].stat.mzxid == successor.token
 
 
 @in_virtual_time
-async def test_waiting_survives_compaction(cluster: FakeCluster) -> None:
+async def test_waiting_survives_compaction(cluster: MemoryCluster) -> None:
     """A waiting contender whose watch was compacted learns from the listing that it is its turn."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         hold = await Lock(one, "/x").acquire()
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
         await settle()
         cluster.down = set(HOSTS)
-        next(c for c in cluster.connections if c.session_id == two.session_id).reset()
+        cluster.connection_of(two.session_id).reset()
         await hold.release()
         cluster.compact()
         cluster.down.clear()
@@ -291,7 +293,7 @@ async def test_waiting_survives_compaction(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_release_during_an_outage_goes_on_in_the_background(cluster: FakeCluster) -> None:
+async def test_release_during_an_outage_goes_on_in_the_background(cluster: MemoryCluster) -> None:
     """The caller hears that it is not done yet; it is done once the service is back."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/x").acquire()
@@ -308,7 +310,7 @@ async def test_release_during_an_outage_goes_on_in_the_background(cluster: FakeC
 
 @in_virtual_time
 async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """The releases complete after the reconnect."""
     async with client_of(cluster, timeout_ms=30_000) as client:
@@ -328,7 +330,7 @@ async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
 
 
 @in_virtual_time
-async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: FakeCluster) -> None:
+async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: MemoryCluster) -> None:
     """However much waits in the client: what it holds is released, and it leaves every queue."""
     async with client_of(cluster, waiting_max=10) as client:
         member = await Group(client, "/g").join("one")
@@ -349,7 +351,7 @@ async def test_a_full_queue_keeps_nobody_in_the_queue(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_releasing_what_is_lost_does_not_wait(cluster: FakeCluster) -> None:
+async def test_releasing_what_is_lost_does_not_wait(cluster: MemoryCluster) -> None:
     """A program that was cut off can campaign again at once; what is left is cleared away later."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x") as hold:
@@ -364,14 +366,18 @@ async def test_releasing_what_is_lost_does_not_wait(cluster: FakeCluster) -> Non
 
 
 @in_virtual_time
-async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster: FakeCluster) -> None:
+async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster, feature_level) -> None:
     """Where space is short, say: those behind would wait for the end of the session."""
+    # From level 3, only a waiter with an ACL of its own still sends a grant that can be refused.
+    acl = OPEN if feature_level >= LOCK_WAITER_LEVEL else None
     async with client_of(cluster) as one, client_of(cluster) as two:
         held_by_two = await Lock(two, "/x").acquire()
-        waiting = asyncio.ensure_future(Lock(one, "/x").acquire())
+        waiting = asyncio.ensure_future(Lock(one, "/x", acl=acl).acquire())
         await until(lambda: len(contender_names(cluster, "/x")) == 3)
         # The release is applied; what comes next is the grant.
-        cluster.before_multi = lambda: cluster.refusals.append(NoSpaceError("the disk is full"))
+        cluster.before_multi = lambda: cluster.refusals(Multi).append(
+            NoSpaceError("the disk is full")
+        )
         await held_by_two.release()
         with pytest.raises(NoSpaceError):
             await waiting
@@ -380,7 +386,7 @@ async def test_a_grant_that_is_refused_leaves_nobody_in_the_queue(cluster: FakeC
 
 @in_virtual_time
 async def test_session_that_ends_during_the_grant_means_a_new_contender(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """The grant is lost with its session; the program queues again and is granted."""
     async with client_of(cluster) as client:
@@ -394,7 +400,7 @@ async def test_session_that_ends_during_the_grant_means_a_new_contender(
 
 @in_virtual_time
 async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """The old contender is never taken for a new one: a new session creates its own."""
     async with client_of(cluster) as one, client_of(cluster) as two:
@@ -408,7 +414,7 @@ async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
         await hold.release()
         granted = await waiting
 
-        assert cluster.tree.nodes["/x/holder"].owner == two.session_id
+        assert cluster.nodes["/x/holder"].stat.ephemeral_owner == two.session_id
         assert granted.is_held
 
 
@@ -421,12 +427,15 @@ async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_rea
         return Semaphore(client, "/x", permits) if permits else Lock(client, "/x")
 
     def owners():
-        return {cluster.tree.nodes[f"/x/{name}"].owner for name in contender_names(cluster, "/x")}
+        return {
+            cluster.nodes[f"/x/{name}"].stat.ephemeral_owner
+            for name in contender_names(cluster, "/x")
+        }
 
     async with client_of(cluster) as one, client_of(cluster) as two:
         holds = [await lock_of(one).acquire() for _ in range(permits or 1)]
         if not is_readable:
-            cluster.unreadable.add("/x/c-0000000000")
+            cluster.set_readable("/x/c-0000000000", readable=False)
         waiting = asyncio.ensure_future(lock_of(two).acquire())
         await asyncio.sleep(1)
         ended = two.session_id
@@ -443,38 +452,37 @@ async def test_a_polling_waiter_survives_the_deletion_of_the_lock_path(cluster):
     """It may not read its predecessor, so it lists the path. That raised NoNodeError."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await Lock(one, "/x").acquire()
-        cluster.unreadable.add("/x/c-0000000000")
+        cluster.set_readable("/x/c-0000000000", readable=False)
         waiting = asyncio.ensure_future(Lock(two, "/x").acquire())
         await asyncio.sleep(1)
         async with one.transaction() as txn:
             for name in contender_names(cluster, "/x"):
                 txn.delete(f"/x/{name}")
             txn.delete("/x")
-        cluster.unreadable.clear()
 
         assert (await waiting).is_held
 
 
-def _at_once(cluster: FakeCluster) -> None:
+def _at_once(cluster: MemoryCluster) -> None:
     del cluster
 
 
-def _during_an_outage(cluster: FakeCluster) -> None:
+def _during_an_outage(cluster: MemoryCluster) -> None:
     cluster.down = set(HOSTS)
     cluster.cut()
 
 
-def _reply_lost(cluster: FakeCluster) -> None:
+def _reply_lost(cluster: MemoryCluster) -> None:
     cluster.replies_to_lose = 1
 
 
-def _request_lost(cluster: FakeCluster) -> None:
+def _request_lost(cluster: MemoryCluster) -> None:
     cluster.requests_to_lose = 1
 
 
-async def _cancel_after(turns: int, fault: Callable[[FakeCluster], None]) -> None:
+async def _cancel_after(turns: int, fault: Callable[[MemoryCluster], None], level: int) -> None:
     """Begin to acquire, meet a fault half-way, cancel after so many turns of the loop."""
-    cluster = FakeCluster()
+    cluster = MemoryCluster(level)
     async with client_of(cluster) as client:
         acquiring = asyncio.ensure_future(Lock(client, "/x").acquire())
         for turn in range(turns):
@@ -488,7 +496,7 @@ async def _cancel_after(turns: int, fault: Callable[[FakeCluster], None]) -> Non
         if isinstance(outcome, Hold):
             await outcome.release()
         await settle()
-        await until(lambda: "/x" not in cluster.tree.nodes or contender_names(cluster, "/x") == [])
+        await until(lambda: "/x" not in cluster.nodes or contender_names(cluster, "/x") == [])
         async with Lock(client, "/x") as hold:
             assert held(hold)
 
@@ -496,15 +504,15 @@ async def _cancel_after(turns: int, fault: Callable[[FakeCluster], None]) -> Non
 @in_virtual_time
 @pytest.mark.parametrize("fault", [_at_once, _during_an_outage, _reply_lost, _request_lost])
 async def test_cancelled_acquire_leaves_nothing_behind(
-    fault: Callable[[FakeCluster], None],
+    fault: Callable[[MemoryCluster], None], feature_level: int
 ) -> None:
     """Whenever it is cancelled, whatever the network does, the line is empty in the end."""
     for turns in range(60):
-        await _cancel_after(turns, fault)
+        await _cancel_after(turns, fault, feature_level)
 
 
 @in_virtual_time
-async def test_acquire_in_time_or_not_at_all(cluster: FakeCluster) -> None:
+async def test_acquire_in_time_or_not_at_all(cluster: MemoryCluster) -> None:
     """A timeout leaves the queue; acquire_nowait does not wait at all."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         async with Lock(one, "/x"):
@@ -519,7 +527,7 @@ async def test_acquire_in_time_or_not_at_all(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_acquire_nowait_ends_in_an_outage(cluster: FakeCluster) -> None:
+async def test_acquire_nowait_ends_in_an_outage(cluster: MemoryCluster) -> None:
     """Nobody can say whether the lock is free: not a matter of waiting for ever."""
     async with client_of(cluster) as client:
         for host in HOSTS:
@@ -532,7 +540,7 @@ async def test_acquire_nowait_ends_in_an_outage(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_the_path_of_a_recipe_is_made_once(cluster: FakeCluster) -> None:
+async def test_the_path_of_a_recipe_is_made_once(cluster: MemoryCluster) -> None:
     """Who may not create beside it can still use it, and nobody writes to find it there."""
     async with client_of(cluster) as client:
         for _ in range(2):
@@ -543,7 +551,7 @@ async def test_the_path_of_a_recipe_is_made_once(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_lock_object_is_not_reentrant(cluster: FakeCluster) -> None:
+async def test_lock_object_is_not_reentrant(cluster: MemoryCluster) -> None:
     """Entering twice through one object is refused rather than a deadlock."""
     async with client_of(cluster) as client:
         lock = Lock(client, "/x")
@@ -553,7 +561,7 @@ async def test_lock_object_is_not_reentrant(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_recipes_refuse_each_others_paths(cluster: FakeCluster) -> None:
+async def test_recipes_refuse_each_others_paths(cluster: MemoryCluster) -> None:
     """A path that holds a lock, or anything else, cannot become an election or a group."""
     async with client_of(cluster) as client:
         async with Lock(client, "/x"):
@@ -568,7 +576,7 @@ async def test_recipes_refuse_each_others_paths(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_leader_is_visible_and_changes_are_told(cluster: FakeCluster) -> None:
+async def test_leader_is_visible_and_changes_are_told(cluster: MemoryCluster) -> None:
     """Observers hear of each leader, and of the time between leaders."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         heard: list[str | None] = []
@@ -592,7 +600,7 @@ async def test_leader_is_visible_and_changes_are_told(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_run_works_while_leading_and_campaigns_again(cluster: FakeCluster) -> None:
+async def test_run_works_while_leading_and_campaigns_again(cluster: MemoryCluster) -> None:
     """The work is cancelled when leadership is lost and begins anew with the next one."""
     tokens: list[int] = []
     async with client_of(cluster) as client:
@@ -610,7 +618,7 @@ async def test_run_works_while_leading_and_campaigns_again(cluster: FakeCluster)
 
 
 @in_virtual_time
-async def test_election_run_has_one_leader_at_work(cluster: FakeCluster) -> None:
+async def test_election_run_has_one_leader_at_work(cluster: MemoryCluster) -> None:
     """A copy that is stopped, or whose work fails, stops working and lets the next one lead."""
     working: list[int] = []
 

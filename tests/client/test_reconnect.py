@@ -17,14 +17,15 @@ from coord.model.errors import (
     OverloadedError,
     SessionExpiredError,
 )
+from coord.model.limits import SESSIONLESS_IDLE_MS_MAX
 from coord_client import ConnectionState, CreateMode, ReadLevel
-from tests.client.fake_server import FakeCluster
-from tests.client.helpers import client_of, settle, until
+from tests.client.helpers import client_of, forgetful_cluster, settle, until
 from tests.client.virtual import in_virtual_time, now_ms
+from tests.support.memory_cluster import MemoryCluster
 
 
 @in_virtual_time
-async def test_write_whose_reply_was_lost_is_applied_once(cluster: FakeCluster) -> None:
+async def test_write_whose_reply_was_lost_is_applied_once(cluster: MemoryCluster) -> None:
     """The client asks again under the same number and gets the first result."""
     async with client_of(cluster) as client:
         await client.create("/q")
@@ -36,17 +37,17 @@ async def test_write_whose_reply_was_lost_is_applied_once(cluster: FakeCluster) 
 
 
 @in_virtual_time
-async def test_write_that_never_arrived_is_sent_again(cluster: FakeCluster) -> None:
+async def test_write_that_never_arrived_is_sent_again(cluster: MemoryCluster) -> None:
     """A request lost on the way is sent on the next connection."""
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
         await client.create("/a")
 
-        assert "/a" in cluster.tree.nodes
+        assert "/a" in cluster.nodes
 
 
 @in_virtual_time
-async def test_counter_is_exact_through_many_cuts(cluster: FakeCluster) -> None:
+async def test_counter_is_exact_through_many_cuts(cluster: MemoryCluster) -> None:
     """A hundred concurrent writes with a broken connection every third: each applied once."""
     async with client_of(cluster) as client:
         await client.create("/q")
@@ -59,7 +60,7 @@ async def test_counter_is_exact_through_many_cuts(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_killed_node_is_left_at_once(cluster: FakeCluster) -> None:
+async def test_killed_node_is_left_at_once(cluster: MemoryCluster) -> None:
     """No pause before another host is dialled: no time passes until writes go on."""
     async with client_of(cluster) as client:
         session = client.session_id
@@ -73,7 +74,7 @@ async def test_killed_node_is_left_at_once(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_back_off_comes_after_a_whole_round(cluster: FakeCluster) -> None:
+async def test_back_off_comes_after_a_whole_round(cluster: MemoryCluster) -> None:
     """Three hosts down: three dials at once, then pauses that grow."""
     async with client_of(cluster) as client:
         cluster.dials.clear()
@@ -89,7 +90,7 @@ async def test_back_off_comes_after_a_whole_round(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_frozen_node_is_left_in_a_moment(cluster: FakeCluster) -> None:
+async def test_frozen_node_is_left_in_a_moment(cluster: MemoryCluster) -> None:
     """A node that accepts bytes and says nothing is replaced; the session moves."""
     async with client_of(cluster) as client:
         session = client.session_id
@@ -105,13 +106,13 @@ async def test_frozen_node_is_left_in_a_moment(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 async def test_node_without_a_leader_is_left_while_the_session_lives(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """A node that answers but confirms no heartbeat is left after two thirds of the timeout."""
     async with client_of(cluster, timeout_ms=3_000) as client:
         await client.create("/a")
         host = cluster.host_of(client.session_id)
-        cluster.withhold_pings = True
+        cluster.withheld.add(rq.Ping)
         before_ms = now_ms()
         cluster.dials.clear()
         await until(lambda: cluster.dials)
@@ -123,7 +124,7 @@ async def test_node_without_a_leader_is_left_while_the_session_lives(
 
 
 @in_virtual_time
-async def test_node_that_does_not_answer_the_attach_is_skipped(cluster: FakeCluster) -> None:
+async def test_node_that_does_not_answer_the_attach_is_skipped(cluster: MemoryCluster) -> None:
     """A frozen host costs the attach limit, not the session."""
     cluster.frozen = {"n1", "n2"}
     async with client_of(cluster) as client:
@@ -131,7 +132,7 @@ async def test_node_that_does_not_answer_the_attach_is_skipped(cluster: FakeClus
 
 
 @in_virtual_time
-async def test_states_are_told_in_order(cluster: FakeCluster) -> None:
+async def test_states_are_told_in_order(cluster: MemoryCluster) -> None:
     """Callbacks hear suspended, connected, expired, connected."""
     async with client_of(cluster) as client:
         heard: list[ConnectionState] = []
@@ -151,7 +152,7 @@ async def test_states_are_told_in_order(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_expired_session_is_replaced(cluster: FakeCluster) -> None:
+async def test_expired_session_is_replaced(cluster: MemoryCluster) -> None:
     """After an expiry the client has another session and goes on."""
     async with client_of(cluster) as client:
         first = client.session_id
@@ -163,7 +164,7 @@ async def test_expired_session_is_replaced(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_write_applied_before_the_expiry_returns_its_result(cluster: FakeCluster) -> None:
+async def test_write_applied_before_the_expiry_returns_its_result(cluster: MemoryCluster) -> None:
     """RESULT_OF the ended session resolves a write in doubt as applied."""
     async with client_of(cluster) as client:
         session = client.session_id
@@ -180,7 +181,7 @@ async def test_write_applied_before_the_expiry_returns_its_result(cluster: FakeC
 
 
 @in_virtual_time
-async def test_write_not_applied_before_the_expiry_says_so(cluster: FakeCluster) -> None:
+async def test_write_not_applied_before_the_expiry_says_so(cluster: MemoryCluster) -> None:
     """RESULT_OF the ended session resolves a write in doubt as certainly not happened."""
     async with client_of(cluster) as client:
         session = client.session_id
@@ -194,12 +195,13 @@ async def test_write_not_applied_before_the_expiry_says_so(cluster: FakeCluster)
             await write
 
         assert error.value.definite
-        assert "/a" not in cluster.tree.nodes
+        assert "/a" not in cluster.nodes
 
 
 @in_virtual_time
-async def test_write_whose_fate_is_not_kept_is_in_doubt(cluster: FakeCluster) -> None:
+async def test_write_whose_fate_is_not_kept_is_in_doubt() -> None:
     """If the service no longer knows, the error is not definite."""
+    cluster = forgetful_cluster()
     async with client_of(cluster) as client:
         session = client.session_id
         cluster.down = {"n1", "n2", "n3"}  # nowhere to come back to yet
@@ -208,7 +210,7 @@ async def test_write_whose_fate_is_not_kept_is_in_doubt(cluster: FakeCluster) ->
         await until(lambda: cluster.applied)
         cluster.expire_silently(session)
         cluster.down = set()
-        cluster.sessions[session].results.clear()
+        cluster.compact()
         with pytest.raises(SessionExpiredError, match="may have been applied") as error:
             await write
 
@@ -216,7 +218,7 @@ async def test_write_whose_fate_is_not_kept_is_in_doubt(cluster: FakeCluster) ->
 
 
 @in_virtual_time
-async def test_reads_survive_an_expiry(cluster: FakeCluster) -> None:
+async def test_reads_survive_an_expiry(cluster: MemoryCluster) -> None:
     """A read in flight when the session ends is answered by the next one."""
     async with client_of(cluster) as client:
         await client.create("/a", b"x")
@@ -231,31 +233,31 @@ async def test_reads_survive_an_expiry(cluster: FakeCluster) -> None:
 @in_virtual_time
 @pytest.mark.parametrize("refusal", [OverloadedError, NotReadyError])
 async def test_transient_refusals_are_retried_in_order(
-    cluster: FakeCluster, refusal: type[OverloadedError | NotReadyError]
+    cluster: MemoryCluster, refusal: type[OverloadedError | NotReadyError]
 ) -> None:
     """A refused write takes the later ones back with it; all are applied, in order, once."""
     async with client_of(cluster) as client:
-        cluster.refusals.extend([refusal("not now"), refusal("still not")])
+        cluster.refusals(rq.Create).extend([refusal("not now"), refusal("still not")])
         await asyncio.gather(*(client.create(f"/{number}") for number in range(6)))
 
-        assert [request.path for _, _, request in cluster.applied] == [f"/{n}" for n in range(6)]
+        assert [request.path for request in cluster.applied] == [f"/{n}" for n in range(6)]
 
 
 @in_virtual_time
-async def test_lasting_refusal_is_told_and_later_writes_go_on(cluster: FakeCluster) -> None:
+async def test_lasting_refusal_is_told_and_later_writes_go_on(cluster: MemoryCluster) -> None:
     """No space is the caller's to know; the writes behind it are numbered afresh."""
     async with client_of(cluster) as client:
-        cluster.refusals.append(NoSpaceError("full"))
+        cluster.refusals(rq.Create).append(NoSpaceError("full"))
         calls = [client.create(f"/{number}") for number in range(4)]
         results = await asyncio.gather(*calls, return_exceptions=True)
 
         assert isinstance(results[0], NoSpaceError)
-        assert sorted(cluster.tree.nodes) == ["/", "/1", "/2", "/3"]
+        assert sorted(cluster.nodes) == ["/", "/1", "/2", "/3"]
         await client.create("/0")
 
 
 @in_virtual_time
-async def test_unanswered_write_times_out_in_doubt(cluster: FakeCluster) -> None:
+async def test_unanswered_write_times_out_in_doubt(cluster: MemoryCluster) -> None:
     """A write that was sent may still happen; a write that was not certainly did not."""
     async with client_of(cluster) as client:
         for host in ("n1", "n2", "n3"):
@@ -273,7 +275,7 @@ async def test_unanswered_write_times_out_in_doubt(cluster: FakeCluster) -> None
 
 
 @in_virtual_time
-async def test_cancelled_write_that_was_not_sent_never_is(cluster: FakeCluster) -> None:
+async def test_cancelled_write_that_was_not_sent_never_is(cluster: MemoryCluster) -> None:
     """Cancelling withdraws what still waits for a connection."""
     async with client_of(cluster) as client:
         cluster.down = {"n1", "n2", "n3"}
@@ -285,11 +287,11 @@ async def test_cancelled_write_that_was_not_sent_never_is(cluster: FakeCluster) 
         cluster.down.clear()
         await client.create("/b")
 
-        assert [request.path for _, _, request in cluster.applied] == ["/b"]
+        assert [request.path for request in cluster.applied] == ["/b"]
 
 
 @in_virtual_time
-async def test_operator_commands_are_not_repeated(cluster: FakeCluster) -> None:
+async def test_operator_commands_are_not_repeated(cluster: MemoryCluster) -> None:
     """What is neither a read nor sequenced fails with its connection, in doubt."""
     async with client_of(cluster) as client:
         cluster.requests_to_lose = 1
@@ -300,7 +302,7 @@ async def test_operator_commands_are_not_repeated(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_no_more_than_256_writes_are_in_flight(cluster: FakeCluster) -> None:
+async def test_no_more_than_256_writes_are_in_flight(cluster: MemoryCluster) -> None:
     """Further writes wait for room; every one is applied."""
     async with client_of(cluster) as client:
         await asyncio.gather(*(client.create(f"/{number}") for number in range(1_000)))
@@ -311,7 +313,7 @@ async def test_no_more_than_256_writes_are_in_flight(cluster: FakeCluster) -> No
 
 
 @in_virtual_time
-async def test_too_many_waiting_operations_are_refused(cluster: FakeCluster) -> None:
+async def test_too_many_waiting_operations_are_refused(cluster: MemoryCluster) -> None:
     """The queue of the client is bounded; past it the caller hears so at once."""
     async with client_of(cluster, waiting_max=10) as client:
         cluster.down = {"n1", "n2", "n3"}
@@ -326,7 +328,7 @@ async def test_too_many_waiting_operations_are_refused(cluster: FakeCluster) -> 
 
 
 @in_virtual_time
-async def test_what_nobody_waits_for_takes_no_room(cluster: FakeCluster) -> None:
+async def test_what_nobody_waits_for_takes_no_room(cluster: MemoryCluster) -> None:
     """After a refusal, the room of calls that were given up is free."""
     async with client_of(cluster, waiting_max=10) as client:
         cluster.down = {"n1", "n2", "n3"}
@@ -348,11 +350,11 @@ async def test_what_nobody_waits_for_takes_no_room(cluster: FakeCluster) -> None
 
 
 @in_virtual_time
-async def test_a_full_queue_does_not_keep_the_session(cluster: FakeCluster) -> None:
+async def test_a_full_queue_does_not_keep_the_session(cluster: MemoryCluster) -> None:
     """Closing is never refused."""
     client = client_of(cluster, waiting_max=10)
     await client.start()
-    (session,) = cluster.sessions.values()
+    session = client.session_id
     cluster.down = {"n1", "n2", "n3"}
     cluster.cut()
     await settle()
@@ -363,39 +365,40 @@ async def test_a_full_queue_does_not_keep_the_session(cluster: FakeCluster) -> N
     cluster.down.clear()
     await asyncio.gather(closing, *waiting)
 
-    assert not session.is_open
+    assert session not in cluster.sessions
 
 
 @in_virtual_time
 async def test_hold_ends_a_timeout_after_the_last_confirmed_heartbeat(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """Only answered heartbeats move the end of the hold, by their send time, less the drift."""
     async with client_of(cluster, timeout_ms=9_000, drift_ppm=10_000) as client:
-        cluster.withhold_pings = True
+        cluster.withheld.add(rq.Ping)
         start_ms = now_ms()
         await asyncio.sleep(5)
         assert client.hold_until_ms == start_ms + 9_000 - 91
 
-        cluster.withhold_pings = False
+        cluster.withheld.clear()
         await asyncio.sleep(3)
         assert client.hold_until_ms == start_ms + 6_000 + 9_000 - 91
         assert client.hold_remaining_s == pytest.approx(6.909, abs=0.002)
 
 
 @in_virtual_time
-async def test_client_without_session_reads_and_asks(cluster: FakeCluster) -> None:
+async def test_client_without_session_reads_and_asks(cluster: MemoryCluster) -> None:
     """session=False needs no attach: admin calls work, writes are refused."""
     async with client_of(cluster, timeout_ms=0) as client:
-        assert await client.admin.status() == {"role": "leader", "cluster": "c1", "leader": 1}
+        status = await client.admin.status()
+        assert (status["role"], status["leader"]) == ("leader", 1)
         with pytest.raises(MisuseError, match="no session"):
             await client.create("/a")
 
-    assert not cluster.sessions
+    assert not cluster.sessions_opened
 
 
 @in_virtual_time
-async def test_client_without_session_leaves_a_frozen_node(cluster: FakeCluster) -> None:
+async def test_client_without_session_leaves_a_frozen_node(cluster: MemoryCluster) -> None:
     """It has no heartbeats, but what it asks must be answered."""
     async with client_of(cluster, timeout_ms=0) as client:
         (connection,) = cluster.connections
@@ -404,12 +407,12 @@ async def test_client_without_session_leaves_a_frozen_node(cluster: FakeCluster)
         await client.exists("/", level=ReadLevel.STALE)
 
         assert now_ms() - before_ms < 1_000
-        await asyncio.sleep(60)
+        await asyncio.sleep(SESSIONLESS_IDLE_MS_MAX / 1_000 - 1)
         assert len(cluster.dials) == 2, "who owes nothing may be silent"
 
 
 @in_virtual_time
-async def test_client_without_session_waits_for_what_is_asked_once(cluster: FakeCluster) -> None:
+async def test_client_without_session_waits_for_what_is_asked_once(cluster: MemoryCluster) -> None:
     """Leaving a busy node would only lose the answer: nobody knew whether it was done."""
     async with client_of(cluster, timeout_ms=0) as client:
         (connection,) = cluster.connections
@@ -422,7 +425,7 @@ async def test_client_without_session_waits_for_what_is_asked_once(cluster: Fake
 
 
 @in_virtual_time
-async def test_infinite_timeout_outlasts_an_outage(cluster: FakeCluster) -> None:
+async def test_infinite_timeout_outlasts_an_outage(cluster: MemoryCluster) -> None:
     """With math.inf an operation waits for the service to come back."""
     async with client_of(cluster) as client:
         cluster.down = {"n1", "n2", "n3"}
@@ -437,7 +440,7 @@ async def test_infinite_timeout_outlasts_an_outage(cluster: FakeCluster) -> None
 
 
 @in_virtual_time
-async def test_close_during_an_outage_does_not_hang(cluster: FakeCluster) -> None:
+async def test_close_during_an_outage_does_not_hang(cluster: MemoryCluster) -> None:
     """Close gives the service two seconds, then leaves the session to its timeout."""
     client = client_of(cluster)
     async with client:
@@ -450,7 +453,7 @@ async def test_close_during_an_outage_does_not_hang(cluster: FakeCluster) -> Non
 
 
 @in_virtual_time
-async def test_close_returns_though_every_task_was_cancelled(cluster: FakeCluster) -> None:
+async def test_close_returns_though_every_task_was_cancelled(cluster: MemoryCluster) -> None:
     """A program that ends by cancelling all its tasks would otherwise hang if no node answers."""
     client = await client_of(cluster).start()
     for task in asyncio.all_tasks() - {asyncio.current_task()}:

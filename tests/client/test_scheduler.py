@@ -12,7 +12,6 @@ import threading
 import pytest
 
 from coord_client import Scheduler, errors, sync
-from tests.client.fake_server import FakeConnection
 from tests.client.helpers import client_of, until
 from tests.client.scheduling import copy_of, history, succeed
 from tests.client.virtual import fast_in_virtual_time
@@ -20,15 +19,9 @@ from tests.polling import wait_until
 
 
 @pytest.fixture
-def slow_replies(monkeypatch):
+def slow_replies(cluster):
     """A claim takes long enough for an ending to fall inside it."""
-    deliver, queues = FakeConnection._deliver, {}
-
-    def deliver_late(connection, frame):
-        (queue := queues.setdefault(connection, [])).append(frame)
-        asyncio.get_running_loop().call_later(0.02, lambda: deliver(connection, queue.pop(0)))
-
-    monkeypatch.setattr(FakeConnection, "_deliver", deliver_late)
+    cluster.reply_delay_s = 0.02
 
 
 @pytest.mark.usefixtures("slow_replies")

@@ -15,7 +15,7 @@ from tests.client.helpers import until
 from tests.client.scheduling import StuckPool, copy_of, fail, history, ignore_cancellation, succeed
 from tests.client.virtual import fast_in_virtual_time, now_ms
 
-pytestmark = pytest.mark.usefixtures("wall_clock")
+pytestmark = pytest.mark.usefixtures("wall_clock", "for_hours")
 
 
 def statuses(runs):

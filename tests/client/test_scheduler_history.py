@@ -10,11 +10,11 @@ import pytest
 from coord.model.acl import READ, WRITE, Acl
 from coord_client import Scheduler, connect
 from coord_client.recipes.scheduling.history import History, RunRecord
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, until
 from tests.client.scheduling import copy_of, history, ignore_cancellation, succeed
 from tests.client.virtual import fast_in_virtual_time, now_ms
 from tests.polling import until as really_until
+from tests.support.memory_cluster import MemoryCluster
 
 
 async def store_as_released(client, count, now):
@@ -27,7 +27,7 @@ async def store_as_released(client, count, now):
 
 def stored_entries(cluster):
     """How many entries all znodes hold together."""
-    values = [node.data for node in cluster.tree.nodes.values() if node.data.startswith(b"{")]
+    values = [node.data for node in cluster.nodes.values() if node.data.startswith(b"{")]
     return sum(len(json.loads(value)["runs"]) for value in values)
 
 
@@ -36,15 +36,16 @@ async def test_the_cost_of_a_run_does_not_grow_with_keep():
     """Each run used to rewrite all entries twice, which displaced the cluster's own history."""
     costs = []
     for keep in (30, 1_000):
-        cluster = FakeCluster()
-        cluster.page, cluster.tree.clock = 1_000, lambda: now_ms() / 1_000
+        cluster = MemoryCluster()
+        cluster.set_wall_clock(lambda: now_ms() / 1_000)
         async with client_of(cluster) as client:
             await store_as_released(client, keep, now_ms() // 1_000)
         async with copy_of(cluster, succeed, keep=keep):
             await asyncio.sleep(5.5)
-            changes, requests = len(cluster.log), len(cluster.received)
+            revision, requests = cluster.revision, len(cluster.received)
             await asyncio.sleep(100)
-            written = sum(len(change.data or b"") for change in cluster.log[changes:])
+            changes = cluster.server.node.reader.changes_after(revision)
+            written = sum(len(change.data or b"") for change in changes)
             costs.append((written, len(cluster.received) - requests))
     assert costs[1] == pytest.approx(costs[0], rel=0.1)
 
@@ -105,7 +106,7 @@ async def test_deleting_the_history_resets_it(cluster):
     assert 0 < len(await history(cluster)) == stored_entries(cluster) <= 5
 
 
-@pytest.mark.usefixtures("wall_clock")
+@pytest.mark.usefixtures("wall_clock", "for_hours")
 @pytest.mark.parametrize("path", ["/job/history", "/job"])
 @pytest.mark.parametrize("asks", [False, True])
 @fast_in_virtual_time
@@ -147,7 +148,7 @@ async def test_a_job_resumes_after_many_runs_with_clocks_that_were_ahead(cluster
     async def work(run):
         started.append(run.due.timestamp())
 
-    cluster.tree.clock = lambda: now_ms() / 1_000 + ahead_s
+    cluster.set_wall_clock(lambda: now_ms() / 1_000 + ahead_s)
     for ahead_s, duration_s in ((0, 30), (86_400, 40), (0, 5)):
         async with copy_of(cluster, work, ahead_s=ahead_s):
             await asyncio.sleep(duration_s)

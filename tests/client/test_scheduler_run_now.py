@@ -23,7 +23,7 @@ def job(client):
     return Scheduler(client, "/job", **HOUR)
 
 
-@pytest.mark.usefixtures("wall_clock")
+@pytest.mark.usefixtures("wall_clock", "for_hours")
 @fast_in_virtual_time
 async def test_each_request_starts_one_run_and_the_schedule_goes_on(cluster):
     """The first request comes while the copies are starting, and the next in the same second."""
@@ -104,7 +104,7 @@ async def test_a_request_creates_no_job(cluster):
     async with client_of(cluster) as client:
         with pytest.raises(errors.NoNodeError, match="there is no cron job at /job"):
             await job(client).run_now()
-        assert await client.children("/") == []
+        assert await client.children("/") == ["zookeeper"]
 
 
 @pytest.mark.usefixtures("wall_clock")

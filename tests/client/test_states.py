@@ -7,13 +7,13 @@ import asyncio
 from coord_client import Client, ConnectionState
 from coord_client.recipes import Lock
 from coord_client.sync import SyncClient
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 
 @in_virtual_time
-async def test_each_state_is_reported_once(cluster: FakeCluster) -> None:
+async def test_each_state_is_reported_once(cluster: MemoryCluster) -> None:
     """Leaving the block repeats neither CONNECTED nor CLOSED."""
     states: list[ConnectionState] = []
     client = client_of(cluster)
@@ -24,7 +24,7 @@ async def test_each_state_is_reported_once(cluster: FakeCluster) -> None:
     assert states == [ConnectionState.CONNECTED, ConnectionState.CLOSED]
 
 
-def test_blocking_client_reports_closed_once(cluster: FakeCluster) -> None:
+def test_blocking_client_reports_closed_once(cluster: MemoryCluster) -> None:
     """A callback that is registered while connected gets only CLOSED."""
     states: list[ConnectionState] = []
     with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
@@ -33,7 +33,7 @@ def test_blocking_client_reports_closed_once(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_hold_ends_before_the_state_changes(cluster: FakeCluster) -> None:
+async def test_hold_ends_before_the_state_changes(cluster: MemoryCluster) -> None:
     """A holder is woken when closing begins, without a reply from the server."""
     async with client_of(cluster) as client:
         hold = await Lock(client, "/lock").acquire()

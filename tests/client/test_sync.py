@@ -25,7 +25,8 @@ from coord.model.errors import (
 )
 from coord_client import Client, ConnectionState, CreateMode, Group, Lock, WatchStream
 from coord_client.sync import SyncClient
-from tests.client.fake_server import FakeCluster
+from tests.client.helpers import on_both_lock_paths
+from tests.support.memory_cluster import MemoryCluster
 
 ROOT = Path(__file__).parents[2]
 needs_signals = pytest.mark.skipif(
@@ -36,20 +37,20 @@ import os, sys
 from coord.model.errors import MisuseError
 from coord_client import Client
 from coord_client.sync import SyncClient
-from tests.client.fake_server import FakeCluster
-cluster = FakeCluster()
+from tests.support.memory_cluster import MemoryCluster
+cluster = MemoryCluster()
 client = SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial))
 client.start()
 """
 
 
-def client_of(cluster: FakeCluster) -> SyncClient:
-    """A blocking client of the fake service, which lives on the client's own thread."""
+def client_of(cluster: MemoryCluster) -> SyncClient:
+    """A blocking client of a server that runs on the client's own thread."""
     return SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial))
 
 
 @pytest.fixture
-def client(cluster: FakeCluster) -> Iterator[SyncClient]:
+def client(cluster: MemoryCluster) -> Iterator[SyncClient]:
     """A started client."""
     with client_of(cluster) as started:
         yield started
@@ -86,11 +87,8 @@ def test_operations(client: SyncClient) -> None:
         client.get("/a")
     assert client.state is ConnectionState.CONNECTED
     assert client.hold_remaining_s > 0
-    assert client.call(lambda inner: inner.admin.status()) == {
-        "role": "leader",
-        "cluster": "c1",
-        "leader": 1,
-    }
+    status = client.call(lambda inner: inner.admin.status())
+    assert (status["role"], status["leader"]) == ("leader", 1)
 
 
 def test_transaction(client: SyncClient) -> None:
@@ -176,7 +174,7 @@ def test_works_inside_a_running_loop(client: SyncClient) -> None:
     assert asyncio.run(main()) == b"x"
 
 
-def test_state_callback_can_call_the_client(cluster: FakeCluster) -> None:
+def test_state_callback_can_call_the_client(cluster: MemoryCluster) -> None:
     """Its request waits for the reconnect, which the callback does not hold up."""
     paths: queue.SimpleQueue[str] = queue.SimpleQueue()
     with client_of(cluster) as client:
@@ -186,13 +184,13 @@ def test_state_callback_can_call_the_client(cluster: FakeCluster) -> None:
         stop()
 
 
-def test_first_state_callback_can_close_the_client(cluster: FakeCluster) -> None:
+def test_first_state_callback_can_close_the_client(cluster: MemoryCluster) -> None:
     """It runs while ``start`` has not returned yet."""
     client = client_of(cluster)
     client.on_state(lambda _: client.close())
     client.start()
 
-    assert [session.is_open for session in cluster.sessions.values()] == [False]
+    assert (cluster.sessions_opened, cluster.sessions) == (1, {})
 
 
 def test_exit_passes_the_blocks_of_a_closed_client(client: SyncClient) -> None:
@@ -209,7 +207,7 @@ def test_exit_passes_the_blocks_of_a_closed_client(client: SyncClient) -> None:
         work()
 
 
-def test_closed_client_is_refused(cluster: FakeCluster) -> None:
+def test_closed_client_is_refused(cluster: MemoryCluster) -> None:
     """After close operations raise, and closing again is fine."""
     client = client_of(cluster)
     with pytest.raises(MisuseError, match="with connect"):
@@ -220,12 +218,13 @@ def test_closed_client_is_refused(cluster: FakeCluster) -> None:
             client.start()
     client.close()
 
-    assert not cluster.sessions[session].is_open
+    assert session not in cluster.sessions
     with pytest.raises(MisuseError):
         client.get("/")
 
 
-def test_close_frees_a_thread_that_waits(cluster: FakeCluster) -> None:
+@on_both_lock_paths
+def test_close_frees_a_thread_that_waits(cluster: MemoryCluster) -> None:
     """Nobody waits for ever on a client that another thread closes."""
     client = client_of(cluster).start()
     hold = client.lock("/x").acquire()
@@ -240,7 +239,7 @@ def test_close_frees_a_thread_that_waits(cluster: FakeCluster) -> None:
         hold.release()
 
 
-def test_failed_start_leaves_no_thread(cluster: FakeCluster) -> None:
+def test_failed_start_leaves_no_thread(cluster: MemoryCluster) -> None:
     """If no host answers, start raises and the background thread is gone."""
     cluster.down = {"n1", "n2", "n3"}
     before = threading.active_count()
@@ -425,7 +424,7 @@ try:
     client.start()
 except MisuseError as error:
     print("closed" in str(error))
-print(sum(session.is_open for session in cluster.sessions.values()), threading.active_count())
+print(len(cluster.sessions), threading.active_count())
 """
     )
 
@@ -445,7 +444,7 @@ def told():
 atexit.register(told)
 def closed():
     inner_close()
-    print("open after close:", cluster.sessions[session].is_open)
+    print("open after close:", session in cluster.sessions)
 client.close = closed
 """
     )

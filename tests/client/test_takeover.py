@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from coord.cli.data.post_mortem import explain_session
+from coord.node.gateway.sessions.attach import Attachments
 from coord.testing import Cluster
 from coord_client import Lock, connect, sync
 from coord_client.errors import MisuseError, OperationTimeoutError
@@ -57,8 +58,10 @@ def test_a_simulated_crash_without_the_option_waits_for_the_timeout():
 
 
 @fast_in_virtual_time
-async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog):
-    """The fake server does not offer the period."""
+async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog, monkeypatch):
+    """Its handshake does not offer the period."""
+    info = Attachments._info
+    monkeypatch.setattr(Attachments, "_info", lambda self: info(self) | {"takeover": False})
     async with client_of(cluster, takeover_ms=200) as client, Lock(client, "/lock") as hold:
         for host in cluster.connect_string.split(","):
             cluster.kill(host)

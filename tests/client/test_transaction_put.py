@@ -19,7 +19,7 @@ from coord_client.errors import (
     OperationTimeoutError,
     TransactionError,
 )
-from tests.client.helpers import before_grant, client_of
+from tests.client.helpers import between_transactions, client_of
 from tests.client.virtual import in_virtual_time, now_ms
 
 NOT_TRIED = -2
@@ -40,7 +40,7 @@ def client(hosts, request):
 
 
 def attempts(cluster):
-    """The number of transactions that the fake has received."""
+    """The number of transactions that the server has received."""
     return sum(isinstance(request, rq.Multi) for _, request, _, _ in cluster.received)
 
 
@@ -103,7 +103,7 @@ async def test_puts_among_other_operations(cluster):
     dice, paths = random.Random(1), ["/a", "/a/b", "/a/b/c", "/d"]
     async with client_of(cluster) as client:
         for number in range(300):
-            before = {path: node.data for path, node in cluster.tree.nodes.items()}
+            before = {path: node.data for path, node in cluster.nodes.items()}
             tree, txn, failed, data = dict(before), client.transaction(), None, b"%d" % number
             for index in range(dice.randint(1, 4)):
                 path, verb = dice.choice(paths), dice.choice(["put", "parents", "create", "delete"])
@@ -128,7 +128,7 @@ async def test_puts_among_other_operations(cluster):
                 with pytest.raises(TransactionError) as caught:
                     await txn.commit()
                 assert len([*itertools.takewhile((0).__eq__, caught.value.results)]) == failed
-            after = {path: node.data for path, node in cluster.tree.nodes.items()}
+            after = {path: node.data for path, node in cluster.nodes.items()}
             assert after == (tree if failed is None else before)
 
 
@@ -150,7 +150,7 @@ async def test_parent_deleted_between_attempts(cluster):
     """The client corrects what it had read."""
     async with client_of(cluster) as client:
         await client.create("/a")
-        before_grant(cluster, lambda: cluster.remove("/a"))
+        between_transactions(cluster, lambda: cluster.remove("/a"))
         await client.transaction().put("/a/b", b"1", make_parents=True).commit()
         assert (await client.get("/a/b")).data == b"1"
 
@@ -158,9 +158,8 @@ async def test_parent_deleted_between_attempts(cluster):
 @in_virtual_time
 async def test_znode_created_between_attempts(cluster):
     """The put becomes a set again."""
-    create = rq.Create("/a", b"", READ_ONLY, 0, 0)
     async with client_of(cluster) as client:
-        before_grant(cluster, lambda: cluster.tree.apply(create, 0, 1))
+        between_transactions(cluster, lambda: cluster.create("/a"))
         (stat,) = await client.transaction().put("/a", b"1").commit()
         assert stat.version == 1
 
@@ -169,7 +168,7 @@ async def test_znode_created_between_attempts(cluster):
 async def test_lost_reply(cluster):
     """A create whose reply was lost is not followed by a set."""
     async with client_of(cluster) as client:
-        before_grant(cluster, lambda: setattr(cluster, "replies_to_lose", 1))
+        between_transactions(cluster, lambda: setattr(cluster, "replies_to_lose", 1))
         await client.transaction().put("/a", b"1").commit()
         assert cluster.replies_to_lose == 0
         assert (await client.get("/a")).stat.version == 0
@@ -197,7 +196,7 @@ async def test_timeout_covers_all_attempts(cluster):
         cluster.down |= hosts
         cluster.cut()
         asyncio.get_running_loop().call_later(1, cluster.down.clear)
-        before_grant(cluster, fail)
+        between_transactions(cluster, fail)
         started_ms = now_ms()
         with pytest.raises(OperationTimeoutError) as caught:
             await client.transaction().put("/a", b"").commit(timeout_s=4)

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord_client import OPEN, Client, ConnectionState, errors, sync
+from tests.client.helpers import on_both_lock_paths
 from tests.polling import until
 
 
@@ -22,11 +23,12 @@ def threads():
 
 @pytest.fixture
 def client(cluster, threads):
-    """A client of the fake service, closed before the threads are joined."""
+    """A client that is closed before the threads are joined."""
     with sync.SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as started:
         yield started
 
 
+@on_both_lock_paths
 async def test_cancel_ends_an_acquire_and_nothing_else(client, threads):
     """The waiter leaves the queue, and the object and the client stay usable."""
     hold, lock = client.lock("/x", b"one").acquire(), client.lock("/x", b"two")
@@ -43,6 +45,7 @@ async def test_cancel_ends_an_acquire_and_nothing_else(client, threads):
         assert hold.is_held
 
 
+@on_both_lock_paths
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="no signals to threads")
 def test_a_signal_handler_can_cancel(client, threads):
     """It runs on the very thread that is waiting."""
@@ -122,7 +125,7 @@ async def test_leaders_follows_an_election(client, cluster):
             assert next(leaders)[:2] == (b"me", leadership.token)
         assert next(leaders) is None
     assert list(leaders) == []
-    await until(lambda: not any(each.streams for each in cluster.connections))
+    await until(lambda: not cluster.watched)
     leaders = election.leaders()
     next(leaders)
     client.close()

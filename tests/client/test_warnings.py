@@ -11,6 +11,7 @@ import pytest
 from coord.agent.failover import record
 from coord.agent.tasks import Report
 from coord.cli.agent.runner import client_warnings, connection_log
+from coord.model import requests as rq
 from coord_client import (
     Client,
     DoubleBarrier,
@@ -19,6 +20,7 @@ from coord_client import (
     Lock,
     MultiLock,
     Partitioner,
+    ReadLevel,
     ReadWriteLock,
     Semaphore,
     WorkQueue,
@@ -140,7 +142,7 @@ async def test_routine_events_are_quiet(cluster, caplog, subject):
 async def test_idle_client_without_a_session_reconnects_quietly(cluster, caplog):
     """It is connected again although no server has sent it anything."""
     async with client_of(cluster, timeout_ms=0) as client:
-        await client.get("/")
+        await client.get("/", level=ReadLevel.STALE)
         await outage(cluster, 1)
     check_log(caplog)
 
@@ -149,7 +151,7 @@ async def test_idle_client_without_a_session_reconnects_quietly(cluster, caplog)
 async def test_outage_counts_from_the_first_missed_heartbeat(cluster, caplog):
     """A server that has lost its quorum keeps the connection open for a while."""
     async with client_of(cluster) as client, Lock(client, "/l"):
-        cluster.withhold_pings = True
+        cluster.withheld.add(rq.Ping)
         cluster.down.update(cluster.connect_string.split(","))
         await asyncio.sleep(20)
     check_log(

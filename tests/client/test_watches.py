@@ -11,15 +11,18 @@ from coord.model import requests as rq
 from coord.model.errors import (
     CompactedError,
     ConnectionLostError,
+    CoordError,
     MisuseError,
     NoAuthError,
     NoNodeError,
 )
+from coord.node.gateway.watches import subtrees
+from coord.protocol.native.server import NativeCodec
 from coord_client import ChangeKind, WatchBatch, WatchStream, watches
 from coord_client.clusters import IDENTIFY
-from tests.client.fake_server import FakeCluster
 from tests.client.helpers import client_of, settle, until
 from tests.client.virtual import in_virtual_time
+from tests.support.memory_cluster import MemoryCluster
 
 HOSTS = ("n1", "n2", "n3")
 CREATED, DELETED, DATA = ChangeKind.CREATED, ChangeKind.DELETED, ChangeKind.DATA
@@ -38,8 +41,16 @@ def events(batches: list[WatchBatch]) -> list[tuple[ChangeKind, str]]:
     return [(change.kind, change.path) for batch in batches for change in batch.changes]
 
 
+def cancel_stream(cluster: MemoryCluster, error: CoordError) -> None:
+    """End the only stream, as the server does if it fails while it replays history."""
+    with cluster.running() as node:
+        (stream,), (connection,) = node.registry.streams(), cluster.connections
+        node.registry.remove_stream(connection.conn, stream.watch_id)
+        connection.send(NativeCodec.cancelled(stream.watch_id, cluster.revision, error))
+
+
 @in_virtual_time
-async def test_recursive_watch_hears_everything_below(cluster: FakeCluster) -> None:
+async def test_recursive_watch_hears_everything_below(cluster: MemoryCluster) -> None:
     """Creates, sets and deletes of the node and its subtree, with values before and after."""
     async with client_of(cluster) as client:
         await client.create("/a")
@@ -59,7 +70,7 @@ async def test_recursive_watch_hears_everything_below(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_plain_watch_hears_the_node_and_its_list_of_children(cluster: FakeCluster) -> None:
+async def test_plain_watch_hears_the_node_and_its_list_of_children(cluster: MemoryCluster) -> None:
     """Without recursive: own changes, and that the children changed."""
     async with client_of(cluster) as client:
         await client.create("/a")
@@ -73,8 +84,15 @@ async def test_plain_watch_hears_the_node_and_its_list_of_children(cluster: Fake
         assert heard == [(ChangeKind.CHILDREN, "/a"), (DATA, "/a")]
 
 
+@pytest.fixture
+def one_event_per_part(monkeypatch):
+    """The server splits a revision as if it were large."""
+    monkeypatch.setattr("coord.watch.notify.PART_EVENTS_MAX", 1)
+
+
+@pytest.mark.usefixtures("one_event_per_part")
 @in_virtual_time
-async def test_transaction_arrives_as_one_batch(cluster: FakeCluster) -> None:
+async def test_transaction_arrives_as_one_batch(cluster: MemoryCluster) -> None:
     """However many parts the server sends it in."""
     async with client_of(cluster) as client:
         async with client.watch("/", recursive=True) as stream:
@@ -86,7 +104,7 @@ async def test_transaction_arrives_as_one_batch(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_watch_hears_writes_sent_after_the_call(cluster: FakeCluster) -> None:
+async def test_watch_hears_writes_sent_after_the_call(cluster: MemoryCluster) -> None:
     """The stream listens from the call on, even if nobody iterates yet."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
@@ -97,7 +115,7 @@ async def test_watch_hears_writes_sent_after_the_call(cluster: FakeCluster) -> N
 
 
 @in_virtual_time
-async def test_event_is_here_before_the_reply_that_reflects_it(cluster: FakeCluster) -> None:
+async def test_event_is_here_before_the_reply_that_reflects_it(cluster: MemoryCluster) -> None:
     """When a read shows a change, the watcher has been given it."""
     async with (
         client_of(cluster) as one,
@@ -111,7 +129,7 @@ async def test_event_is_here_before_the_reply_that_reflects_it(cluster: FakeClus
 
 
 @in_virtual_time
-async def test_nothing_is_lost_or_repeated_through_cuts(cluster: FakeCluster) -> None:
+async def test_nothing_is_lost_or_repeated_through_cuts(cluster: MemoryCluster) -> None:
     """A stream resumes after the last complete revision, whenever the connection breaks."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         stream = one.watch("/", recursive=True)
@@ -129,9 +147,10 @@ async def test_nothing_is_lost_or_repeated_through_cuts(cluster: FakeCluster) ->
         stream.close()
 
 
+@pytest.mark.usefixtures("one_event_per_part")
 @in_virtual_time
 async def test_revision_cut_in_the_middle_is_delivered_whole_and_once(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """Parts of a revision that was not completed are dropped: the resume sends all of it."""
     async with client_of(cluster) as client:
@@ -148,7 +167,7 @@ async def test_revision_cut_in_the_middle_is_delivered_whole_and_once(
 
 
 @in_virtual_time
-async def test_stream_survives_the_session(cluster: FakeCluster) -> None:
+async def test_stream_survives_the_session(cluster: MemoryCluster) -> None:
     """Watches hang on revisions, not on sessions."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         stream = one.watch("/", recursive=True)
@@ -162,14 +181,14 @@ async def test_stream_survives_the_session(cluster: FakeCluster) -> None:
 
 
 @in_virtual_time
-async def test_compacted_stream_gets_a_fresh_listing(cluster: FakeCluster) -> None:
+async def test_compacted_stream_gets_a_fresh_listing(cluster: MemoryCluster) -> None:
     """What can no longer be told is replaced by all there is; then events go on."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await two.create("/a", b"1")
         stream = one.watch("/a", recursive=True, values=True)
         await one.sync()
         cluster.down = {"n1", "n2", "n3"}
-        connection = next(c for c in cluster.connections if c.session_id == one.session_id)
+        connection = cluster.connection_of(one.session_id)
         connection.reset()
         await two.set("/a", b"2")
         await two.create("/a/b", b"3")
@@ -191,14 +210,14 @@ async def test_compacted_stream_gets_a_fresh_listing(cluster: FakeCluster) -> No
 
 
 @in_virtual_time
-async def test_compacted_stream_of_a_deleted_node_lists_nothing(cluster: FakeCluster) -> None:
+async def test_compacted_stream_of_a_deleted_node_lists_nothing(cluster: MemoryCluster) -> None:
     """The node is gone: an empty listing, and its next creation is heard."""
     async with client_of(cluster) as one, client_of(cluster) as two:
         await two.create("/a")
         stream = one.watch("/a")
         await one.sync()
         cluster.down = {"n1", "n2", "n3"}
-        next(c for c in cluster.connections if c.session_id == one.session_id).reset()
+        cluster.connection_of(one.session_id).reset()
         await two.delete("/a")
         cluster.compact()
         cluster.down.clear()
@@ -213,7 +232,7 @@ async def test_compacted_stream_of_a_deleted_node_lists_nothing(cluster: FakeClu
 
 
 @in_virtual_time
-async def test_list_and_watch_leaves_nothing_between(cluster: FakeCluster) -> None:
+async def test_list_and_watch_leaves_nothing_between(cluster: MemoryCluster) -> None:
     """The listing is as of a revision, and every later change is heard."""
     async with client_of(cluster) as client:
         await client.create("/a/b", b"1", make_parents=True)
@@ -230,11 +249,11 @@ async def test_list_and_watch_leaves_nothing_between(cluster: FakeCluster) -> No
 @pytest.mark.parametrize("values", [True, False])
 @pytest.mark.parametrize("recursive", [True, False])
 async def test_large_subtree_is_listed_in_pages(
-    cluster: FakeCluster, values: bool, recursive: bool
+    cluster: MemoryCluster, values: bool, recursive: bool, monkeypatch
 ) -> None:
     """Past the limit of one listing: all nodes come, and then every change since, also those that
     happened while the pages were read."""
-    cluster.listing_max = 10
+    monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", 10)
     async with client_of(cluster) as client:
         await client.create("/a/sub/deep", make_parents=True)
         await asyncio.gather(*(client.create(f"/a/{number:03}", b"x") for number in range(50)))
@@ -252,7 +271,7 @@ async def test_large_subtree_is_listed_in_pages(
             known.add(change.path)
         stream.close()
 
-    expected = {path for path in cluster.tree.nodes if path.startswith("/a")}
+    expected = {path for path in cluster.nodes if path.startswith("/a")}
     if recursive:
         assert known == expected
     else:
@@ -264,13 +283,15 @@ async def test_large_subtree_is_listed_in_pages(
 
 @in_virtual_time
 @pytest.mark.parametrize("values", [True, False])
-async def test_pages_leave_out_what_may_not_be_read(cluster: FakeCluster, values: bool) -> None:
+async def test_pages_leave_out_what_may_not_be_read(
+    cluster: MemoryCluster, values: bool, monkeypatch
+) -> None:
     """As a listing in one piece does: another's node does not end the stream."""
-    cluster.listing_max = 3
-    cluster.unreadable.add("/a/secret")
+    monkeypatch.setattr(subtrees, "LIST_ENTRIES_MAX", 3)
     async with client_of(cluster) as client:
         for name in ("1", "2", "3", "secret/below"):
             await client.create(f"/a/{name}", make_parents=True)
+        cluster.set_readable("/a/secret", readable=False)
         listing, stream = await client.list_and_watch("/a", recursive=True, values=values)
         stream.close()
 
@@ -279,12 +300,10 @@ async def test_pages_leave_out_what_may_not_be_read(cluster: FakeCluster, values
 
 @in_virtual_time
 @pytest.mark.parametrize("is_ours", [True, False])
-async def test_a_stream_hears_of_all_since_the_call(cluster: FakeCluster, is_ours: bool) -> None:
+async def test_a_stream_hears_of_all_since_the_call(cluster: MemoryCluster, is_ours: bool) -> None:
     """The node that was asked dies before it has answered: what was written meanwhile comes."""
     async with client_of(cluster) as client, client_of(cluster) as other:
-        connection = next(
-            each for each in cluster.connections if each.session_id == client.session_id
-        )
+        connection = cluster.connection_of(client.session_id)
         connection.is_mute = True
         with contextlib.closing(client.watch("/", recursive=True)) as stream:
             writing = asyncio.ensure_future((client if is_ours else other).create("/a"))
@@ -295,7 +314,7 @@ async def test_a_stream_hears_of_all_since_the_call(cluster: FakeCluster, is_our
 
 
 @in_virtual_time
-async def test_a_stream_that_is_closed_lets_go_of_who_enters_it(cluster: FakeCluster) -> None:
+async def test_a_stream_that_is_closed_lets_go_of_who_enters_it(cluster: MemoryCluster) -> None:
     """No node answers, and then nobody asks any more."""
     async with client_of(cluster) as client:
         for host in HOSTS:
@@ -309,7 +328,7 @@ async def test_a_stream_that_is_closed_lets_go_of_who_enters_it(cluster: FakeClu
 
 
 @in_virtual_time
-async def test_list_and_watch_of_nothing_is_refused(cluster: FakeCluster) -> None:
+async def test_list_and_watch_of_nothing_is_refused(cluster: MemoryCluster) -> None:
     """A missing node is an error, and leaves no stream."""
     async with client_of(cluster) as client:
         with pytest.raises(NoNodeError):
@@ -317,7 +336,7 @@ async def test_list_and_watch_of_nothing_is_refused(cluster: FakeCluster) -> Non
 
 
 @in_virtual_time
-async def test_chroot_is_removed_from_events(cluster: FakeCluster) -> None:
+async def test_chroot_is_removed_from_events(cluster: MemoryCluster) -> None:
     """Paths in events are the caller's."""
     async with client_of(cluster, chroot="/app") as client:
         await client.create("/x", make_parents=True)
@@ -332,7 +351,7 @@ async def test_chroot_is_removed_from_events(cluster: FakeCluster) -> None:
 
 @in_virtual_time
 async def test_slow_consumer_is_bounded_and_loses_nothing(
-    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Past the bound the stream stops on the server; it resumes when the consumer has caught up."""
     monkeypatch.setattr(watches, "BUFFER_CHANGES_MAX", 10)
@@ -344,7 +363,7 @@ async def test_slow_consumer_is_bounded_and_loses_nothing(
         await settle()
         cluster.cut()
         await one.sync()
-        assert not any(connection.streams for connection in cluster.connections)
+        assert not cluster.watched
         first = arrived(stream)
         assert len(first) == 11
         heard = events(first)
@@ -357,7 +376,7 @@ async def test_slow_consumer_is_bounded_and_loses_nothing(
 
 @in_virtual_time
 async def test_streams_are_renewed_before_anything_else_in_their_order(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """On a new connection: connect, the streams, then what waits."""
     async with client_of(cluster) as client:
@@ -375,7 +394,7 @@ async def test_streams_are_renewed_before_anything_else_in_their_order(
 
 
 @in_virtual_time
-async def test_closed_stream_ends_here_and_there(cluster: FakeCluster) -> None:
+async def test_closed_stream_ends_here_and_there(cluster: MemoryCluster) -> None:
     """Iteration stops after what has arrived; the server forgets the watch."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
@@ -386,25 +405,23 @@ async def test_closed_stream_ends_here_and_there(cluster: FakeCluster) -> None:
         heard = [batch async for batch in stream]
 
         assert events(heard) == [(CREATED, "/a")]
-        (connection,) = cluster.connections
-        await until(lambda: not connection.streams)
+        await until(lambda: not cluster.watched)
 
 
 @in_virtual_time
 async def test_stream_closed_before_it_was_established_leaves_no_watch(
-    cluster: FakeCluster,
+    cluster: MemoryCluster,
 ) -> None:
     """Closing at once tells the server too, when it answers."""
     async with client_of(cluster) as client:
         client.watch("/").close()
         await settle()
 
-        (connection,) = cluster.connections
-        assert not connection.streams
+        assert not cluster.watched
 
 
 @in_virtual_time
-async def test_closing_the_client_ends_its_streams(cluster: FakeCluster) -> None:
+async def test_closing_the_client_ends_its_streams(cluster: MemoryCluster) -> None:
     """A waiting consumer is told, not left hanging."""
     client = client_of(cluster)
     async with client:
@@ -416,12 +433,12 @@ async def test_closing_the_client_ends_its_streams(cluster: FakeCluster) -> None
 
 
 @in_virtual_time
-async def test_stream_that_the_service_ends_says_why(cluster: FakeCluster) -> None:
+async def test_stream_that_the_service_ends_says_why(cluster: MemoryCluster) -> None:
     """What had arrived comes first, then the error."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
-        cluster.connections[0].cancel_streams(NoAuthError("no longer yours"))
+        cancel_stream(cluster, NoAuthError("no longer yours"))
         await settle()
 
         assert events([await anext(stream)]) == [(CREATED, "/a")]
@@ -430,12 +447,12 @@ async def test_stream_that_the_service_ends_says_why(cluster: FakeCluster) -> No
 
 
 @in_virtual_time
-async def test_stream_compacted_while_it_runs_is_listed_afresh(cluster: FakeCluster) -> None:
+async def test_stream_compacted_while_it_runs_is_listed_afresh(cluster: MemoryCluster) -> None:
     """A server that cannot keep up with a stream's history says so; the client lists."""
     async with client_of(cluster) as client:
         stream = client.watch("/", recursive=True)
         await client.create("/a")
-        cluster.connections[0].cancel_streams(CompactedError("gone"))
+        cancel_stream(cluster, CompactedError("gone"))
         await settle()
         await client.create("/b")
         await settle()
@@ -443,12 +460,13 @@ async def test_stream_compacted_while_it_runs_is_listed_afresh(cluster: FakeClus
 
         assert events([first, second]) == [(CREATED, "/a"), (CREATED, "/b")]
         assert listing.listing is not None
-        assert [node.path for node in listing.listing] == ["/", "/a"]
+        paths = [node.path for node in listing.listing]
+        assert [path for path in paths if not path.startswith("/zookeeper")] == ["/", "/a"]
         stream.close()
 
 
 @in_virtual_time
-async def test_two_readers_of_one_stream_are_refused(cluster: FakeCluster) -> None:
+async def test_two_readers_of_one_stream_are_refused(cluster: MemoryCluster) -> None:
     """Each consumer opens a stream of its own."""
     async with client_of(cluster) as client:
         stream = client.watch("/")

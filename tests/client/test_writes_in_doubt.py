@@ -8,12 +8,18 @@ import pytest
 
 from coord_client import Barrier, Counter, Service, WorkQueue, errors
 from coord_client.discovery import drain
-from tests.client.helpers import client_of, until
+from tests.client.helpers import client_of, forgetful_cluster, until
 from tests.client.virtual import in_virtual_time
 
 
+@pytest.fixture
+def cluster():
+    """It can forget the outcome of a write at once."""
+    return forgetful_cluster()
+
+
 async def across_an_expiry(cluster, client, call, *, is_applied=True):
-    """Interrupt the call's next transaction, and end its session without keeping any result."""
+    """Interrupt the call's next transaction, and end its session. An applied one is forgotten."""
     session = client.session_id
 
     def cut_off():
@@ -27,7 +33,8 @@ async def across_an_expiry(cluster, client, call, *, is_applied=True):
     calling = asyncio.ensure_future(call)
     await until(lambda: cluster.down and not cluster.replies_to_lose + cluster.requests_to_lose)
     cluster.expire_silently(session)
-    cluster.sessions[session].results.clear()
+    if is_applied:
+        cluster.compact()
     cluster.down = set()
     return await calling
 
@@ -108,9 +115,9 @@ async def test_a_claim_in_doubt_is_repeated(cluster):
 async def test_an_unanswered_drain_is_in_doubt(cluster):
     """The marker exists although the call has timed out."""
     async with client_of(cluster) as client, Service(client, "web", address="10.0.0.1", port=80):
-        before = set(cluster.tree.nodes)
+        before = set(cluster.nodes)
         cluster.down, cluster.replies_to_lose = {"n1", "n2", "n3"}, 1
         with pytest.raises(errors.OperationTimeoutError) as caught:
             await drain(client, "web", "other")
-        assert set(cluster.tree.nodes) > before
+        assert set(cluster.nodes) > before
         assert not caught.value.definite

@@ -16,6 +16,7 @@ from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import HELLO, VERSION
 from coord.raft import Member, Membership, NodeId, RaftConfig
+from coord.store.apply.applied import ApplyLimits
 from coord.store.memory_store import SimDisk, open_memory_store
 from coord.store.store import StoreOptions
 
@@ -195,14 +196,18 @@ class Moved:
         others: tuple[Member, ...],
         audit: Any = None,
         host: Host = NO_HOST,
+        cluster_id: bytes = b"c" * 16,
+        seed: int = 7,
+        limits: ApplyLimits | None = None,
         **settings: Any,
     ) -> None:
         self.hands = Hands()
-        noise = random.Random(7)
-        store = open_memory_store(SimDisk(), StoreOptions(NodeId(1), noise.randbytes))
+        noise = random.Random(seed)
+        options = StoreOptions(NodeId(1), noise.randbytes, limits or ApplyLimits())
+        store = open_memory_store(SimDisk(), options)
         me = Member(NodeId(1), store.incarnation)
         self.membership = Membership((me, *others))
-        store.bootstrap(b"c" * 16, self.membership)
+        store.bootstrap(cluster_id, self.membership)
         store.attach(self.hands.call_soon, self.hands)
         self.store = store
         self.node = Node(

@@ -1,4 +1,4 @@
-"""``coord elect`` and ``coord lock``: the real client over a fake service, real commands."""
+"""``coord elect`` and ``coord lock``: the real client and server, real commands."""
 
 from __future__ import annotations
 
@@ -20,22 +20,24 @@ from coord.cli.common import signals as waiting
 from coord.cli.common.context import Target
 from coord.cli.locks.job import Command
 from coord.cli.root import root
+from coord.model.features import FEATURE_LEVEL
 from coord_client import Client
 from coord_client.recipes import Lock
-from tests.client.fake_server import FakeCluster
+from tests.client.helpers import on_both_lock_paths
 from tests.polling import until
+from tests.support.memory_cluster import MemoryCluster
 
-Meanwhile = Callable[[FakeCluster, Client], None]
+Meanwhile = Callable[[MemoryCluster, Client], None]
 
 
 class Service:
-    """A fake service that one command after another connects to.
+    """A server in memory that one command after another connects to.
 
     ``meanwhile`` happens once the command under test has written ``signal_file``.
     """
 
-    def __init__(self, directory: Path) -> None:
-        self.cluster = FakeCluster()
+    def __init__(self, directory: Path, feature_level: int) -> None:
+        self.cluster = MemoryCluster(feature_level)
         self.started = directory / "started"
         self.meanwhile: Meanwhile | None = None
         self.holder_first = ""
@@ -64,9 +66,15 @@ class Service:
 
 
 @pytest.fixture
-def service(tmp_path: Path) -> Service:
+def feature_level() -> int:
+    """The cluster's. ``on_both_lock_paths`` overrides it."""
+    return FEATURE_LEVEL
+
+
+@pytest.fixture
+def service(tmp_path: Path, feature_level: int) -> Service:
     """A service that has nothing in it."""
-    return Service(tmp_path)
+    return Service(tmp_path, feature_level)
 
 
 def _python(program: str) -> list[str]:
@@ -140,6 +148,7 @@ def test_signal_reaches_the_command(service: Service) -> None:
     assert result.exit_code == exits.of_signal(signal.SIGTERM)
 
 
+@on_both_lock_paths
 def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> None:
     """Deleting the holder znode does not pass the lock on while the kill is under way."""
     kill, order = Command.kill, []
@@ -165,7 +174,7 @@ def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
     told = tmp_path / "told"
     seen: list[object] = []
 
-    def look(_cluster: FakeCluster, _client: Client) -> None:
+    def look(_cluster: MemoryCluster, _client: Client) -> None:
         seen.append(signal.getsignal(signal.SIGHUP))
         os.kill(os.getpid(), signal.SIGTERM)
 
@@ -185,6 +194,7 @@ def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
     assert told.read_text(encoding="ascii") == "SIG_IGN"
 
 
+@on_both_lock_paths
 def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> None:
     """Interrupted before it holds: the command never runs, and it leaves the queue."""
     service.holder_first = "/job"
@@ -197,6 +207,7 @@ def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> 
     assert not ran.exists()
 
 
+@on_both_lock_paths
 @pytest.mark.parametrize("wait_s", ["0", "0.05"])
 def test_not_obtained_in_time(service: Service, tmp_path: Path, wait_s: str) -> None:
     """--wait bounds the waiting; the command never runs."""
@@ -238,7 +249,7 @@ def test_again_ends_when_told_to(service: Service, tmp_path: Path) -> None:
     """A command that was asked to end is not started anew if the hold is lost meanwhile."""
     runs = tmp_path / "runs"
 
-    def stop_and_lose(cluster: FakeCluster, client: Client) -> None:
+    def stop_and_lose(cluster: MemoryCluster, client: Client) -> None:
         os.kill(os.getpid(), signal.SIGTERM)
         cluster.expire(client.session_id)
 
