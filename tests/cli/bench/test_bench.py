@@ -7,7 +7,7 @@ import json
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
@@ -18,12 +18,14 @@ from coord.cli.bench import load
 from coord.cli.bench.command import IN_FLIGHT_MAX, progress_line
 from coord.cli.bench.load import WARM_UP_S, WORKS, Latencies, Load, Outcome, Plan
 from coord.cli.common import exits
+from coord.cli.common.context import Target
 from coord.cli.root import root
+from coord.model import requests as rq
+from coord.model.acl import READ_ONLY
 from coord.model.errors import NoAuthError
 from coord.model.types import ReadLevel
-from coord.model.znode import Stat
-from coord_client import Client, Created
-from tests.cli.fake_client import FakeClient
+from tests.client.virtual import fast_in_virtual_time
+from tests.support.command_cluster import CommandCluster
 
 PLAN = Plan("/bench", depth=3, seconds=2.0, size=10, level=ReadLevel.STALE)
 STEP_S = 0.001
@@ -42,28 +44,34 @@ class Clock:
         return self.now_s
 
 
-class RefusingClient(FakeClient):
-    """Sets are refused."""
+def _refusing_sets() -> CommandCluster:
+    """Each znode becomes read-only just before it is first set."""
+    cluster, seen = CommandCluster(), set()
 
-    async def set(self, path: str, data: bytes, *, version: int = -1) -> Stat:
-        """As a client's without the right to."""
-        raise NoAuthError(f"the ACL of {path} does not allow this")
+    def protect(request):
+        if type(request) is rq.Set and request.path not in seen:
+            seen.add(request.path)
+            cluster.write(rq.SetAcl(request.path, READ_ONLY, -1))
+
+    cluster.before_request = protect
+    return cluster
 
 
-def _run(client: FakeClient, *argv: str) -> Result:
+def _run(cluster: CommandCluster, *argv: str) -> Result:
     options = ["--connections", "2", "--depth", "2", "--seconds", "0.1"]
     with pytest.MonkeyPatch.context() as patch:
         # On a busy machine, a real tenth of a second can pass without a request.
         patch.setattr("coord.cli.bench.command.Load", partial(Load, clock=Clock(0.01)))
-        return CliRunner().invoke(root, ["bench", *argv, *options], obj=client.open)
+        return CliRunner().invoke(root, ["bench", *argv, *options], obj=cluster.open)
 
 
-async def _loaded(client: FakeClient, work: str, plan: Plan = PLAN) -> Outcome:
-    generator = Load([cast("Client", client)], plan, Clock())
-    client.nodes[plan.path] = (b"", 0)
-    await generator.prepare()
-    outcome = Outcome(work, 0.0)
-    await generator.run(work, outcome)
+async def _loaded(cluster: CommandCluster, work: str, plan: Plan = PLAN) -> Outcome:
+    cluster.create(plan.path)
+    async with cluster.open(Target("", 60, as_json=False)) as client:
+        generator = Load([client], plan, Clock())
+        await generator.prepare()
+        outcome = Outcome(work, 0.0)
+        await generator.run(work, outcome)
     return outcome
 
 
@@ -98,17 +106,18 @@ def test_extreme_latencies_have_their_bucket() -> None:
 
 
 @pytest.mark.parametrize("work", WORKS)
+@fast_in_virtual_time
 async def test_work_is_what_it_is_called(work: str) -> None:
     """Sets and gets touch the prepared nodes, creates make new ones, mixed does mostly gets."""
-    client = FakeClient()
-    outcome = await _loaded(client, work)
-    below = [path for path in client.nodes if path.startswith("/bench/")]
-    writes = sum(client.nodes[path][1] for path in below)
-    reads = len(client.levels)
+    cluster = CommandCluster()
+    outcome = await _loaded(cluster, work)
+    below = [it for path, it in cluster.values.items() if path.startswith("/bench/")]
+    writes = sum(version for _, version in below)
+    reads = len(cluster.levels)
     # The clock ticks once for each request, and goes on through the warm-up.
     assert outcome.latencies.count == pytest.approx(PLAN.seconds / STEP_S, abs=5)
     assert outcome.rate == pytest.approx(1 / STEP_S, rel=0.01)
-    assert outcome.latencies.max_s == pytest.approx(STEP_S)
+    assert outcome.latencies.max_s == pytest.approx(PLAN.depth * STEP_S)
     total = outcome.latencies.count + WARM_UP_S / STEP_S
     expected = {
         "set": (3, total, 0),
@@ -118,10 +127,11 @@ async def test_work_is_what_it_is_called(work: str) -> None:
     }[work]
 
     assert (len(below), writes, reads) == pytest.approx(expected, rel=0.25, abs=6)
-    assert {len(client.nodes[path][0]) for path in below} == {PLAN.size}
-    assert set(client.levels) <= {ReadLevel.STALE}
+    assert {len(data) for data, _ in below} == {PLAN.size}
+    assert set(cluster.levels) <= {ReadLevel.STALE}
 
 
+@fast_in_virtual_time
 async def test_failed_requests_are_counted_and_slow_the_worker(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -134,7 +144,7 @@ async def test_failed_requests_are_counted_and_slow_the_worker(
         await real_sleep(0)
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    outcome = await _loaded(RefusingClient(), "set")
+    outcome = await _loaded(_refusing_sets(), "set")
 
     assert outcome.latencies.count == 0
     assert outcome.errors["NoAuth"] == outcome.errors.total() > 100
@@ -158,20 +168,20 @@ def test_progress_says_where_it_stands() -> None:
 
 def test_table_and_a_clean_tree() -> None:
     """A row for each kind of work, the generator's own share, and nothing left behind."""
-    client = FakeClient({"/kept": b"x"})
-    result = _run(client)
+    cluster = CommandCluster({"/kept": b"x"})
+    result = _run(cluster)
     lines = result.stdout.splitlines()
 
     assert result.exit_code == 0, result.output
     assert [line.split()[0] for line in lines] == ["workload", *WORKS]
     assert "the load generator used" in result.stderr
-    assert set(client.nodes) == {"/", "/kept"}
-    assert len(client.targets) == 2
+    assert set(cluster.values) == {"/", "/kept"}
+    assert len(cluster.targets) == 2
 
 
 def test_json_has_one_line_for_each_work() -> None:
     """With all that a comparison needs."""
-    result = _run(FakeClient(), "get", "set", "--json")
+    result = _run(CommandCluster(), "get", "set", "--json")
     first, second = map(json.loads, result.stdout.splitlines())
 
     assert [first["work"], second["work"]] == ["get", "set"]
@@ -184,49 +194,48 @@ def test_json_has_one_line_for_each_work() -> None:
 def test_path_in_use_is_left_alone() -> None:
     """Children or data below the path: refused, nothing touched."""
     for nodes in ({"/coord-bench": b"", "/coord-bench/a": b"1"}, {"/coord-bench": b"data"}):
-        client = FakeClient(nodes)
-        before = dict(client.nodes)
-        result = _run(client)
+        cluster = CommandCluster(nodes)
+        before = dict(cluster.values)
+        result = _run(cluster)
 
         assert result.exit_code == exits.REFUSED
         assert "/coord-bench is not empty" in result.stderr
-        assert client.nodes == before
+        assert cluster.values == before
 
 
 def test_empty_path_is_used_and_stays() -> None:
     """A node that was there before, and empty, is there and empty afterwards."""
-    client = FakeClient({"/mine": b""})
-    result = _run(client, "set", "--path", "/mine")
+    cluster = CommandCluster({"/mine": b""})
+    result = _run(cluster, "set", "--path", "/mine")
 
     assert result.exit_code == 0, result.output
-    assert set(client.nodes) == {"/", "/mine"}
+    assert set(cluster.values) == {"/", "/mine"}
 
 
-def test_node_of_somebody_else_stays(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_of_somebody_else_stays() -> None:
     """What another program put below the path meanwhile is not deleted; it is said."""
-    client = FakeClient()
-    real = client.create
+    cluster = CommandCluster()
 
-    async def create(path: str, data: bytes) -> Created:
-        client.nodes["/coord-bench/theirs"] = (b"x", 0)
-        return await real(path, data)
+    def meddle(request):
+        if type(request) is rq.Set and "/coord-bench/theirs" not in cluster.nodes:
+            cluster.create("/coord-bench/theirs", b"x")
 
-    monkeypatch.setattr(client, "create", create)
-    result = _run(client, "set")
+    cluster.before_request = meddle
+    result = _run(cluster, "set")
 
     assert result.exit_code == 0, result.output
-    assert set(client.nodes) == {"/", "/coord-bench", "/coord-bench/theirs"}
+    assert set(cluster.values) == {"/", "/coord-bench", "/coord-bench/theirs"}
     assert "coord delete --recursive /coord-bench" in result.stderr
 
 
 def test_refused_work_is_told_and_cleaned_up() -> None:
     """Not one request succeeded: exit 1, the count by error and the first one's words."""
-    client = RefusingClient()
-    result = _run(client, "set")
+    cluster = _refusing_sets()
+    result = _run(cluster, "set")
 
     assert result.exit_code == exits.REFUSED
     assert "NoAuth; first error: the ACL of" in result.stderr
-    assert set(client.nodes) == {"/"}
+    assert set(cluster.values) == {"/"}
 
 
 @pytest.mark.parametrize(
@@ -240,18 +249,18 @@ def test_refused_work_is_told_and_cleaned_up() -> None:
 )
 def test_wrong_usage_of_bench(argv: list[str], complaint: str) -> None:
     """Said before anything is opened."""
-    client = FakeClient()
-    result = CliRunner().invoke(root, ["bench", *argv], obj=client.open)
+    cluster = CommandCluster()
+    result = CliRunner().invoke(root, ["bench", *argv], obj=cluster.open)
 
     assert result.exit_code == exits.USAGE
     assert complaint in result.stderr
-    assert client.targets == []
+    assert cluster.targets == []
 
 
 def test_requests_in_flight_are_bounded() -> None:
     """Connections and depth have limits of their own and one together."""
     argv = ["bench", "--connections", "1000", "--depth", "1000"]
-    result = CliRunner().invoke(root, argv, obj=FakeClient().open)
+    result = CliRunner().invoke(root, argv, obj=CommandCluster().open)
 
     assert result.exit_code == exits.USAGE
     assert str(IN_FLIGHT_MAX) in result.stderr

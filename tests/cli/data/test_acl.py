@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 
 import click
@@ -18,7 +19,7 @@ from coord.model.acl import ALL, READ, Acl
 from coord.model.credential_text import FILE_BYTES_MAX
 from coord.model.requests import Auth
 from coord_client import Client, digest_id
-from tests.cli.fake_client import FakeClient
+from tests.support.command_cluster import CommandCluster
 
 SUPER = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 READERS = Acl(READ, "world", "anyone")
@@ -31,9 +32,9 @@ DATA_COMMANDS = {
 
 
 def _run(
-    client: FakeClient, *argv: str, stdin: str | None = None, env: dict[str, str] | None = None
+    cluster: CommandCluster, *argv: str, stdin: str | None = None, env: dict[str, str] | None = None
 ) -> Result:
-    return CliRunner(env=env or {}).invoke(root, list(argv), obj=client.open, input=stdin)
+    return CliRunner(env=env or {}).invoke(root, list(argv), obj=cluster.open, input=stdin)
 
 
 # --- entries as text ----------------------------------------------------------------------------
@@ -76,12 +77,12 @@ def test_entries_are_read(text: str, entry: Acl) -> None:
 )
 def test_wrong_entry_is_a_usage_error(text: str, complaint: str) -> None:
     """Nothing is sent, and the message says which part is wrong."""
-    client = FakeClient({"/a": b""})
-    result = _run(client, "acl", "set", "/a", text)
+    cluster = CommandCluster({"/a": b""})
+    result = _run(cluster, "acl", "set", "/a", text)
 
     assert result.exit_code == exits.USAGE
     assert complaint in result.stderr
-    assert client.targets == []
+    assert cluster.targets == []
 
 
 @given(st.integers(1, ALL))
@@ -97,22 +98,23 @@ def test_letters_say_all_permissions(permissions: int) -> None:
 
 def test_acl_is_printed_as_it_is_set() -> None:
     """The lines of get are arguments of set."""
-    client = FakeClient({"/a": b""})
-    first = _run(client, "acl", "set", "/a", f"digest:{SUPER}:cdrwa", "world:anyone:r")
-    shown = _run(client, "acl", "get", "/a").stdout
-    again = _run(client, "acl", "set", "/a", *shown.split())
+    cluster = CommandCluster({"/a": b""})
+    run = partial(_run, cluster, env={"COORD_AUTH": "digest:super:test"})
+    first = run("acl", "set", "/a", f"digest:{SUPER}:cdrwa", "world:anyone:r")
+    shown = run("acl", "get", "/a").stdout
+    again = run("acl", "set", "/a", *shown.split())
 
     assert first.stdout == "acl version 1\n"
     assert shown == f"digest:{SUPER}:cdrwa\nworld:anyone:r\n"
     assert again.stdout == "acl version 2\n"
-    assert client.acls["/a"] == ((Acl(ALL, "digest", SUPER), READERS), 2)
+    assert cluster.server.node.reader.acl("/a")[0] == (Acl(ALL, "digest", SUPER), READERS)
 
 
 def test_acl_as_json() -> None:
     """Both commands print the Stat, whose aversion the next conditional set needs."""
-    client = FakeClient({"/a": b""})
-    changed = json.loads(_run(client, "acl", "set", "/a", "ip:10.0.0.1:ra", "--json").stdout)
-    found = json.loads(_run(client, "acl", "get", "/a", "--json").stdout)
+    cluster = CommandCluster({"/a": b""})
+    changed = json.loads(_run(cluster, "acl", "set", "/a", "ip:10.0.0.1:ra", "--json").stdout)
+    found = json.loads(_run(cluster, "acl", "get", "/a", "--json").stdout)
 
     assert changed["stat"]["aversion"] == found["stat"]["aversion"] == 1
     assert found["acl"] == [{"scheme": "ip", "id": "10.0.0.1", "perms": "ra"}]
@@ -120,20 +122,20 @@ def test_acl_as_json() -> None:
 
 def test_conditional_set_of_an_acl() -> None:
     """With another version than the ACL's nothing is changed."""
-    client = FakeClient({"/a": b""})
-    refused = _run(client, "acl", "set", "/a", "world:anyone:cdrwa", "--version", "3")
-    missing = _run(client, "acl", "get", "/none")
+    cluster = CommandCluster({"/a": b""})
+    refused = _run(cluster, "acl", "set", "/a", "world:anyone:cdrwa", "--version", "3")
+    missing = _run(cluster, "acl", "get", "/none")
 
     assert refused.exit_code == exits.REFUSED
-    assert client.acls == {}
+    assert cluster.nodes["/a"].stat.aversion == 0
     assert missing.exit_code == exits.NO_NODE
 
 
 def test_acl_that_nobody_can_change_is_pointed_out() -> None:
     """Without an admin entry only the super user can repair it: said, on the error stream."""
-    client, other = FakeClient({"/a": b""}), FakeClient({"/a": b""})
+    cluster, other = CommandCluster({"/a": b""}), CommandCluster({"/a": b""})
 
-    assert "no entry grants admin" in _run(client, "acl", "set", "/a", "world:anyone:r").stderr
+    assert "no entry grants admin" in _run(cluster, "acl", "set", "/a", "world:anyone:r").stderr
     assert not _run(other, "acl", "set", "/a", "world:anyone:ra").stderr
 
 
@@ -146,16 +148,16 @@ def test_digest_of_a_password(tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_text("test\nnot this\n")
     results = [
-        _run(FakeClient(), "acl", "digest", "super", "--password-file", str(file)),
-        _run(FakeClient(), "acl", "digest", "super", env={"COORD_PASSWORD": "test"}),
-        _run(FakeClient(), "acl", "digest", "super", stdin="test\ntest\n"),
+        _run(CommandCluster(), "acl", "digest", "super", "--password-file", str(file)),
+        _run(CommandCluster(), "acl", "digest", "super", env={"COORD_PASSWORD": "test"}),
+        _run(CommandCluster(), "acl", "digest", "super", stdin="test\ntest\n"),
     ]
 
     assert [result.stdout.strip() for result in results] == [f"digest:{SUPER}"] * 3
     assert acl_syntax.parse(f"digest:{digest_id('a', 'b')}:r")
-    as_json = _run(FakeClient(), "acl", "digest", "super", "--json", stdin="test\ntest\n")
+    as_json = _run(CommandCluster(), "acl", "digest", "super", "--json", stdin="test\ntest\n")
     assert json.loads(as_json.stdout) == {"scheme": "digest", "id": SUPER}
-    assert _run(FakeClient(), "acl", "digest", "a:b", stdin="x\nx\n").exit_code == exits.REFUSED
+    assert _run(CommandCluster(), "acl", "digest", "a:b", stdin="x\nx\n").exit_code == exits.REFUSED
 
 
 # --- who asks -----------------------------------------------------------------------------------
@@ -180,32 +182,32 @@ def test_every_data_command_says_who_asks(name: str, tmp_path: Path) -> None:
     """File, variable and prompt are handed to the client together, each once."""
     file = tmp_path / "auth"
     file.write_text("# users\n\ndigest:alice:se:cret\ndigest:bob:hunter2\n")
-    client = FakeClient({"/a": b""})
+    cluster = CommandCluster({"/a": b""})
     _run(
-        client,
+        cluster,
         *[name, *DATA_COMMANDS[name], "--auth-file", str(file), "--auth-user", "carol"],
         stdin="typed\n",
         env={"COORD_AUTH": "digest:bob:hunter2\nx509:whatever"},
     )
 
-    assert client.targets[0].auth == (
+    assert cluster.targets[0].auth == (
         ("digest", "bob:hunter2"),
         ("x509", "whatever"),
         ("digest", "alice:se:cret"),
         ("digest", "carol:typed"),
     )
-    assert "hunter2" not in repr(client.targets[0])
+    assert "hunter2" not in repr(cluster.targets[0])
 
 
 def test_auth_file_may_be_named_by_a_variable(tmp_path: Path) -> None:
     """COORD_AUTH_FILE is --auth-file; without any of them nobody asks in particular."""
     file = tmp_path / "auth"
     file.write_text("digest:alice:secret")
-    client = FakeClient({"/a": b""})
-    _run(client, "get", "/a", env={"COORD_AUTH_FILE": str(file)})
-    _run(client, "get", "/a")
+    cluster = CommandCluster({"/a": b""})
+    _run(cluster, "get", "/a", env={"COORD_AUTH_FILE": str(file)})
+    _run(cluster, "get", "/a")
 
-    assert [target.auth for target in client.targets] == [(("digest", "alice:secret"),), ()]
+    assert [target.auth for target in cluster.targets] == [(("digest", "alice:secret"),), ()]
 
 
 @pytest.mark.parametrize(
@@ -224,13 +226,13 @@ def test_wrong_auth_file_is_said_without_its_secrets(
     """Exit 78 names file and line; what stands there is not repeated, and nothing is sent."""
     file = tmp_path / "auth"
     file.write_bytes(content)
-    client = FakeClient({"/a": b""})
-    result = _run(client, "get", "/a", "--auth-file", str(file))
+    cluster = CommandCluster({"/a": b""})
+    result = _run(cluster, "get", "/a", "--auth-file", str(file))
 
     assert result.exit_code == exits.CONFIG
     assert complaint in result.stderr
     assert "secret" not in result.stderr
-    assert client.targets == []
+    assert cluster.targets == []
 
 
 def test_client_library_is_given_the_credentials() -> None:

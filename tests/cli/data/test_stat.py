@@ -9,10 +9,12 @@ from click.testing import CliRunner
 
 from coord.cli.common import output
 from coord.cli.root import root
+from coord.model import requests as rq
+from coord.model.errors import UnimplementedError
 from coord.testing import Cluster
 from coord_client import CreateMode, sync
 from tests.cli.data.revert_world import World
-from tests.cli.fake_client import FakeClient
+from tests.support.command_cluster import CommandCluster
 
 
 @pytest.fixture(scope="module")
@@ -51,9 +53,10 @@ def test_text_says_when_the_znode_is_deleted(world):
 
 
 def test_a_server_that_does_not_report_types_still_gives_the_stat():
-    client = FakeClient({"/a": b"abc"})
-    text = CliRunner().invoke(root, ["stat", "/a"], obj=client.open)
-    as_json = CliRunner().invoke(root, ["stat", "/a", "--json"], obj=client.open)
+    cluster = CommandCluster({"/a": b"abc"})
+    cluster.refusals(rq.Admin).extend([UnimplementedError("history")] * 2)
+    text = CliRunner().invoke(root, ["stat", "/a"], obj=cluster.open)
+    as_json = CliRunner().invoke(root, ["stat", "/a", "--json"], obj=cluster.open)
 
     assert (text.exit_code, "3 bytes" in text.stdout) == (0, True)
     assert "did not report" in text.stderr
