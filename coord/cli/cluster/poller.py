@@ -37,11 +37,14 @@ _Member = MemberView | Contact
 
 def _one_per_server(reports: Sequence[Report]) -> list[Report]:
     """Sort by id, and attach the answers of any other servers with the same id."""
-    answered = {report.address: report for report in reports if report.status}
+    # Members that are reached through a peer may all advertise the same address.
+    answered = {(it.id, it.address): it for it in reports if it.status}
     views = [report.view for report in answered.values()]
     extra = status_views.duplicates(views)
     found = {it.id: it for it in reports if it.id and not it.status} | {
-        server: replace(answered[view.address], others=tuple(it for it in extra if it.id == server))
+        server: replace(
+            answered[server, view.address], others=tuple(it for it in extra if it.id == server)
+        )
         for server, view in status_views.by_id(views).items()
     }
     unknown = [it for it in reports if not it.id and not it.status]

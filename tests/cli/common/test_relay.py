@@ -136,3 +136,21 @@ async def test_members_that_share_an_address_do_not_share_a_connection(monkeypat
     monkeypatch.setattr(Channel, "ask", server)
     with contextlib.closing(Poller(_target("node1:2181"), op)) as poller:
         assert [it.id for it in await poller.poll_addresses() if it.status] == [1, 2]
+
+
+@pytest.mark.parametrize("client", ["balancer:2181", "node1:2181", "0.0.0.0:2181", ""])
+async def test_members_that_share_an_address_each_have_a_report(monkeypatch, client):
+    """Doctor and top reach them through their peer links."""
+    members = [{"id": n, "client": client, "reachable": True} for n in (1, 2, 3)]
+
+    async def server(_channel, op, arguments=None, **_):
+        status = {"node": (arguments or {}).get("server", 1), "members": members}
+        return (status,) if op == STATUS else ({"status": status},)
+
+    monkeypatch.setattr(Channel, "ask", server)
+    with contextlib.closing(Poller(_target("node1:2181"), DIAGNOSTICS)) as poller:
+        reports = await poller.poll()
+
+    assert [(it.id, it.status["node"], it.others) for it in reports] == [
+        (n, n, ()) for n in (1, 2, 3)
+    ]
