@@ -63,6 +63,10 @@ def as_json(failure: errors.CoordError) -> dict[str, object]:
 
 def hint_for(failure: errors.CoordError) -> str | None:
     """What to do next, where a general answer exists."""
-    if cause_of_error(failure) in (Cause.NO_USERS, Cause.WITHDRAWN):
+    # The class matters because an error without a cause may quote a path that reads like a refusal.
+    lacks_users = (
+        isinstance(failure, errors.NoAuthError) and cause_of_error(failure) is Cause.NO_USERS
+    )
+    if lacks_users or failure.cause == Cause.WITHDRAWN:
         return None  # The message says what to do, and the general hint would not help.
     return next((hint for kind, hint in HINTS if isinstance(failure, kind)), None)

@@ -14,13 +14,16 @@ from coord.cli.cluster import member
 from coord.cli.common import ask, report
 from coord.cli.common.context import Target
 from coord.model import requests
+from coord.model.authorization import NO_USERS
 from coord.model.causes import Cause
 from coord.model.errors import (
     AuthFailedError,
     ConnectionLostError,
     NoAuthError,
     NoNodeError,
+    NotEmptyError,
     NotLeaderError,
+    OperationTimeoutError,
     ProtocolError,
 )
 from coord.protocol.native.client import OPENING
@@ -183,3 +186,8 @@ async def test_the_cause_of_an_error_reply_decides_the_hint(cause, has_hint):
             await ask.ask(address, requests.MEMBERS)
 
     assert bool(report.hint_for(raised.value)) is has_hint
+
+
+@pytest.mark.parametrize("kind", [NotEmptyError, OperationTimeoutError])
+def test_a_path_that_reads_like_a_refusal_does_not_change_the_hint(kind):
+    assert report.hint_for(kind(f"/{NO_USERS}")) == report.hint_for(kind("/a")) is not None
