@@ -79,6 +79,7 @@ _RELEASED_MESSAGES: Final = tuple(
     for cause, pattern in (
         (Cause.NO_INHERITED_ACLS, r"one of auth, digest, ip, world, x509"),
         (Cause.NO_USERS, r"authentication required, but no user exists yet"),
+        (Cause.LOGIN_REQUIRED, r"^authentication required: log in with"),
         (Cause.LEARNER_BEHIND, r"\(learner_behind\)"),
         (Cause.CHANGE_IN_PROGRESS, r"\(change_in_progress\)"),
         (Cause.TERM_NOT_COMMITTED, r"\(term_not_committed\)"),

@@ -44,6 +44,9 @@ RELEASED = {
     "server 3 is already connected from 10.0.0.3:40112": Cause.PEER_REFUSED,
     "another connection from server 3 is being checked": Cause.PEER_REFUSED,
     "its peer address is not known yet": Cause.OTHER,
+    "authentication required: log in with a password, a token or a client certificate": (
+        Cause.LOGIN_REQUIRED
+    ),
     "TLS handshake failed: the peer's certificate is signed by an unknown CA": Cause.TLS,
     "TLS handshake failed: the certificate is for server 2, not for server 3": Cause.TLS,
     "disk: 4096 more bytes needed for the next snapshot": Cause.DISK,
