@@ -31,6 +31,11 @@ RELEASED = {
     "disk: 0 bytes free, 134217728 needed": Cause.DISK,
     "quota: 2048 replicated bytes of 1024": Cause.QUOTA,
     "the ACL scheme is one of auth, digest, ip, world, x509": Cause.NO_INHERITED_ACLS,
+    # In 0.1.0
+    "learner_behind": Cause.LEARNER_BEHIND,
+    "change_in_progress": Cause.CHANGE_IN_PROGRESS,
+    "term_not_committed": Cause.TERM_NOT_COMMITTED,
+    "too_few_alive": Cause.TOO_FEW_ALIVE,
     # Since 0.2.0
     OLD: (Cause.TOO_OLD, "3"),
     "server 3 is not a member of this cluster": Cause.NOT_MEMBER,
