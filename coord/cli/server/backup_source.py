@@ -71,7 +71,7 @@ def download(target: Target, sink: Sink, reporter: Progress, *, allow_stale: boo
     reasons = "; ".join(f"{at}: {_reason(at, why)}" for at, why in failures.items())
     for failure in failures.values():
         if isinstance(failure, _DENIALS):
-            raise type(failure)(f"no backup was taken: {reasons}")
+            raise type(failure)(f"no backup was taken: {reasons}").because(failure.cause)
     if not allow_stale and any(view.members for view in views):
         # Ask again: a leader that has lost its quorum takes a moment to notice.
         views = _views(target)

@@ -13,11 +13,13 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
+from coord.cli.common.ask import Channel
 from coord.cli.root import root
 from coord.cli.server import backup, backup_files, backup_source
 from coord.cli.server.backup_files import Series
 from coord.cli.server.backup_source import Backup
-from coord.model.errors import CorruptionError
+from coord.model.causes import Cause
+from coord.model.errors import CorruptionError, NoAuthError
 from coord.node.admin import requests as admin
 from coord.store.recovery.snapshot_file import open_sealed
 from coord.testing import Cluster
@@ -204,3 +206,16 @@ def test_unusable_targets_are_usage_errors(arguments, cluster, tmp_path, monkeyp
     monkeypatch.chdir(tmp_path)
     os.mkfifo("pipe")
     assert run(cluster, *arguments).exit_code == 2
+
+
+def test_no_login_is_advised_while_no_user_exists(tmp_path, monkeypatch):
+    """The summary of the failures keeps the cause of the refusal, whatever its wording."""
+
+    async def refuse(*_, **__):
+        raise NoAuthError("reworded").because(Cause.NO_USERS)
+
+    monkeypatch.setattr(Channel, "ask", refuse)
+
+    done = run(SimpleNamespace(hosts="node1:2181"), tmp_path / "backup")
+
+    assert done.stderr == "coord: no backup was taken: node1:2181: reworded\n"
