@@ -170,8 +170,8 @@ test-releases: $(VENV)/.has-test
 test-all: test test-long test-releases crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
 
-COMPILED_SUITES := $(addprefix tests/,app behaviour migrate model node protocol raft server session \
-	store testing tls watch)
+COMPILED_SUITES := $(addprefix tests/,app migrate model node protocol raft server session store \
+	system/behaviour testing tls watch)
 
 fast-test: $(VENV)/.has-test
 	@$(PYTEST) -m '$(UNIT)'
@@ -253,27 +253,27 @@ docs: $(VENV)/.has-docs
 SIMULATED := PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/simulated:$(CURDIR) $(BIN)/python
 ifneq ($(SEED)$(PLAN),)
 sim: $(VENV)/.has-test
-	@$(BIN)/python -m tests.sim $(if $(PLAN),--plan $(PLAN),--seed $(SEED))
+	@$(BIN)/python -m tests.system.sim $(if $(PLAN),--plan $(PLAN),--seed $(SEED))
 else
 sim: simulator
-	@$(SIMULATED) -m tests.sim.nightly --schedules $(SCHEDULES) --workers $(WORKERS) \
+	@$(SIMULATED) -m tests.system.sim.nightly --schedules $(SCHEDULES) --workers $(WORKERS) \
 	  $(if $(LEDGER),--ledger $(LEDGER))
 endif
 
 campaign: simulator
-	@$(SIMULATED) -m tests.sim.campaign --total $(TOTAL) --workers $(WORKERS) \
+	@$(SIMULATED) -m tests.system.sim.campaign --total $(TOTAL) --workers $(WORKERS) \
 	  --ledger $(or $(LEDGER),.sim/campaign.jsonl)
 
 simulator: $(VENV)/.has-test
 	@$(BIN)/python -m deploy.compile --simulator
 
 crash: $(VENV)/.has-test
-	@$(BIN)/python -m tests.crash $(if $(IMAGES),--images $(IMAGES)) \
+	@$(BIN)/python -m tests.system.crash $(if $(IMAGES),--images $(IMAGES)) \
 	  $(if $(SERVED),--serve $(SERVED))
-	@$(BIN)/python -m tests.crash --controls
+	@$(BIN)/python -m tests.system.crash --controls
 
 damage: $(VENV)/.has-test
-	@$(BIN)/python -m tests.corruption --workers $(WORKERS) $(if $(TRIALS),--trials $(TRIALS)) \
+	@$(BIN)/python -m tests.system.corruption --workers $(WORKERS) $(if $(TRIALS),--trials $(TRIALS)) \
 	  $(if $(SEED),--seed $(SEED))
 
 jepsen: $(VENV)/.has-test
@@ -296,19 +296,19 @@ jepsen-campaign: $(VENV)/.has-test
 	  --ledger jepsen-runs/campaign.jsonl
 
 stress: $(VENV)/.has-test
-	@$(BIN)/python -m tests.stress $(STRESS)
+	@$(BIN)/python -m tests.system.stress $(STRESS)
 
 soak: $(VENV)/.has-test
-	@$(BIN)/python -m tests.soak $(SOAK)
+	@$(BIN)/python -m tests.system.soak $(SOAK)
 
 apps: $(VENV)/.has-test
-	@$(BIN)/python -m tests.apps $(APPS)
+	@$(BIN)/python -m tests.system.apps $(APPS)
 
 fuzz: $(VENV)/.has-fuzzer
-	@$(BIN)/python -m tests.fuzz $(FUZZ)
+	@$(BIN)/python -m tests.system.fuzz $(FUZZ)
 
 zk-differential: $(VENV)/.has-test
-	@$(BIN)/python -m tests.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
+	@$(BIN)/python -m tests.system.differential --sequences $(SEQUENCES) $(if $(SEED),--seed $(SEED))
 
 bench: $(VENV)/.has-test compile
 	@$(BIN)/python -m bench.run $(or $(BENCH),--docs)

@@ -13,7 +13,7 @@ from typing import ClassVar, Final
 from bench.servers import Servers, wait_until, word
 from bench.tools import load
 from deploy import compile as compiling
-from tests.integration.processes import serve_command
+from tests.support.cluster.processes import serve_command
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 IDLE_FLUSH_S: Final = 2.1

@@ -27,7 +27,7 @@ from coord.migrate.snapshots import write_snapshot
 from coord.migrate.staging import Znode, staged
 from coord.model import requests
 from coord.protocol.zookeeper.jute import INT, OPEN_ON_WIRE, packed_buffer
-from tests.zookeeper_server import JAR, STANDALONE_MAIN, ZooKeeperServer
+from tests.support.zookeeper.server import JAR, STANDALONE_MAIN, ZooKeeperServer
 
 FANOUT: Final = 1_000
 VALUE_BYTES: Final = 100

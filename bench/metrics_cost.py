@@ -22,7 +22,7 @@ from typing import Final
 from coord.model import requests as rq
 from coord.protocol.native.client import OPENING, encode_request
 from coord.protocol.native.server import NativeCodec
-from tests.node.single import Single, create, get, put
+from tests.support.node.single import Single, create, get, put
 
 ROOT: Final = Path(__file__).parents[1]
 SHARE_MAX: Final = 0.02

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.servers import READY_S, Servers
-from tests.zookeeper_server import JAR, ZooKeeperServer
+from tests.support.zookeeper.server import JAR, ZooKeeperServer
 
 PORT: Final = 23_100
 HTTP_S: Final = 2.0

@@ -15,7 +15,7 @@ from typing import Final
 
 from bench import tools
 from bench.coord_servers import Coord
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
 
 LOADS: Final = (
     ("zookeeper", "create", 64, 1),

@@ -31,7 +31,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.agent.network import Network, can_create_namespaces
+from tests.support.namespaces import Network, can_create_namespaces
 
 ADDRESS: Final = "192.0.2.100"
 HANG_S: Final = 60.0

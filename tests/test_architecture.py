@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -147,6 +148,37 @@ def test_no_test_module_is_imported():
     _none(offenders, "move the shared code to a module whose name does not start with test_")
 
 
+def _suite(parts):
+    """The suite of a module below ``tests``, such as ``raft`` or ``system/sim``."""
+    return "/".join(parts[:2]) if parts[0] == "system" else parts[0]
+
+
+def test_suites_share_code_through_support():
+    """Only whole-system suites import other suites, and those imports go one way."""
+    imported, offenders = defaultdict(set), []
+    for path in _sources("tests"):
+        own = _suite(path.relative_to(ROOT / "tests").parts)
+        for node in _nodes(path):
+            for name in _imported_names(node):
+                top, *parts = name.split(".")
+                if top == "tests" and _suite(parts) not in {own, "support", "conftest"}:
+                    imported[own].add(_suite(parts))
+                    if not own.startswith("system/"):
+                        offenders.append(f"{_where(path, node)}: {name}")
+
+    _none(offenders, "move the shared code to tests/support")
+    graphlib.TopologicalSorter(imported).prepare()  # Raises CycleError.
+
+
+def test_suites_mirror_the_source():
+    """Each directory in ``tests`` has the name of what it tests, or is one of the two others."""
+    mirrored = {path.name for path in (*ROOT.iterdir(), *(ROOT / "coord").iterdir())}
+    mirrored |= {"jepsen_lite", "compose"}  # jepsen-lite/ and docker-compose.yml
+    suites = {path.relative_to(ROOT).parts[1] for path in (ROOT / "tests").glob("*/**/*.py")}
+
+    assert suites - mirrored == {"support", "system"}
+
+
 def _modules_after(statement: str) -> set[str]:
     program = (
         f"import asyncio, sys; old = set(sys.modules); {statement}; print(*set(sys.modules) - old)"
@@ -271,12 +303,12 @@ def test_tests_never_sleep() -> None:
     offenders = [
         _where(path, call)
         for path in _sources("tests")
-        if path != ROOT / "tests" / "polling.py"
+        if path != ROOT / "tests/support/polling.py"
         for call, name in _calls(path)
         if name == "time.sleep" or _waits_for_nothing(call)
     ]
 
-    _none(offenders, "wait for the condition itself, with tests/polling.py")
+    _none(offenders, "wait for the condition itself, with tests/support/polling.py")
 
 
 APP_MAY_ASSIGN: Final = {

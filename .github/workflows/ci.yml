@@ -25,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # tests/compat takes released code from the history.
+          fetch-depth: 0 # tests/system/compat takes released code from the history.
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v3
         with:

@@ -198,7 +198,7 @@ def _add_cluster(group: argparse._ArgumentGroup) -> None:
     add("--set", dest="server", action="append", type=_pair, default=[], metavar="KEY=VALUE",
         help="server setting from `coord config keys`; repeatable (local, netns)")  # fmt: skip
     add("--planted", default=USUAL.planted, metavar="BUG",
-        help="start the servers with a bug from tests/mutants (local, netns)")  # fmt: skip
+        help="start the servers with a bug from tests/system/mutants (local, netns)")  # fmt: skip
     add("--first-port", type=lambda text: count(text, 1, 65_535), default=USUAL.first_port,
         metavar="PORT", help="lowest port for the servers (default: %(default)s)")  # fmt: skip
 

@@ -32,7 +32,7 @@ class Settings:
     session_timeout_s: float = 4.0
     request_timeout_s: float = 2.0
     planted: str = ""
-    """A bug to start the servers with (see ``python -m tests.mutants list``)."""
+    """A bug to start the servers with (see ``python -m tests.system.mutants list``)."""
     compose_file: str = "docker-compose.yml"
     """What describes the containers, for ``cluster`` compose."""
     hosts: str = ""

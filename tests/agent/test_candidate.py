@@ -18,7 +18,7 @@ from coord.agent.tasks import Report
 from coord.session.expiry import GRACE_MS
 from coord_client import connect
 from coord_client.recipes import LeaderElection
-from tests.polling import until
+from tests.support.polling import until
 
 
 class Host(Resource):

@@ -17,8 +17,8 @@ from coord.agent.checks import Check, Health, Monitor, probe
 from coord.cli.common.checks import check_options
 from coord.model.errors import ConfigError
 from coord_client import connect
-from tests.cli.processes import is_running
-from tests.polling import until
+from tests.support.cluster.descendants import is_running
+from tests.support.polling import until
 
 PATIENT_S = 60
 

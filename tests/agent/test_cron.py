@@ -24,7 +24,7 @@ from coord_client.recipes.scheduling.history import COUNT_MAX, History, RunRecor
 from coord_client.recipes.scheduling.schedule import Schedule
 from coord_client.recipes.scheduling.store import read_history
 from coord_client.work import STOP_TIMEOUT_S
-from tests.polling import HANG_AFTER_S, until
+from tests.support.polling import HANG_AFTER_S, until
 
 MINUTELY = Schedule.parse("* * * * *")
 EVERY_SECOND = Schedule.parse("* * * * * *")

@@ -27,8 +27,8 @@ from coord.agent.tasks import Report
 from coord.model.errors import ConfigError
 from coord_client import connect
 from coord_client.discovery import Instance, Service, ServiceState
-from tests.integration.processes import free_port
-from tests.polling import until
+from tests.support.cluster.processes import free_port
+from tests.support.polling import until
 
 ORIGIN = dns.name.from_text("coord")
 

@@ -22,7 +22,7 @@ from coord.agent.tasks import Report
 from coord.cli.root import root
 from coord.model.errors import ConfigError, RequestError
 from coord_client import connect
-from tests.polling import until
+from tests.support.polling import until
 
 AGENT = """#!/bin/sh
 state=$OCF_RESKEY_state

@@ -13,8 +13,8 @@ import time
 
 import pytest
 
-from tests.agent.network import SERVER, Network, can_create_namespaces
-from tests.polling import until
+from tests.support.namespaces import SERVER, Network, can_create_namespaces
+from tests.support.polling import until
 
 SILENCE_S = 4.0
 """keepalived's backup takes over after three advertisements and a fraction of a fourth."""

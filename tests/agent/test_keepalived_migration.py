@@ -12,8 +12,8 @@ import threading
 
 import pytest
 
-from tests.agent.network import SERVER, Network, can_create_namespaces
-from tests.polling import until
+from tests.support.namespaces import SERVER, Network, can_create_namespaces
+from tests.support.polling import until
 
 ADDRESS = "192.0.2.100"
 OUTAGE_S = float(os.environ.get("COORD_TEST_OUTAGE_S", "10"))

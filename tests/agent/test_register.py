@@ -16,8 +16,8 @@ from coord.agent.checks import Check
 from coord.agent.tasks import Report
 from coord.cli.agent.services import services_group
 from coord_client import Instance, ServiceView, connect, errors, sync
-from tests.cli.processes import is_running
-from tests.polling import until
+from tests.support.cluster.descendants import is_running
+from tests.support.polling import until
 
 INSTANCE = Instance(service="web", id="a", address="127.0.0.1", port=80)
 

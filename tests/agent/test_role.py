@@ -20,7 +20,7 @@ from coord.cli.agent.config import load
 from coord.model.errors import ConfigError, RequestError, SessionExpiredError
 from coord_client import connect
 from coord_client.recipes import LeaderElection
-from tests.polling import until
+from tests.support.polling import until
 
 
 class Host:

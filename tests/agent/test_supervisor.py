@@ -10,7 +10,7 @@ import pytest
 
 from coord.agent import supervisor
 from coord.agent.tasks import Report, Status, Task
-from tests.polling import until
+from tests.support.polling import until
 
 CLIENT = SimpleNamespace(failure=None)
 

@@ -25,8 +25,8 @@ from coord.agent.vip.settings import (
 )
 from coord.cli.root import root
 from coord.model.errors import ConfigError
-from tests.agent.network import SERVER, Network, can_create_namespaces
-from tests.polling import until
+from tests.support.namespaces import SERVER, Network, can_create_namespaces
+from tests.support.polling import until
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ from coord.model.errors import (
 from coord.raft import MemberRole, Membership
 from coord.server import output
 from coord.store.datadir.corruption_marker import CorruptionMarker
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from coord.app.binding import bind, explained, holder_of
 from coord.app.failures import PortTakenError
 from coord.model.errors import ConfigError
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
 
 LINE = (
     "   0: 0100007F:08E9 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 "

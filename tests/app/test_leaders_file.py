@@ -11,7 +11,7 @@ import pytest
 from coord.app.leaders_file import LEADERS_FILE, LeadersFile, LeadersRecorder
 from coord.node.core.leaders import KEPT, SILENCE, START, Leadership
 from coord.raft.types import NodeId, Term
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 FIRST = Leadership(1, 3, 1_700_000_000_000, START)
 SECOND = Leadership(2, 1, 1_700_000_001_000, SILENCE)

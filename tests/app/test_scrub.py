@@ -14,7 +14,7 @@ from coord.raft.types import SnapshotMeta
 from coord.store.datadir import check_process
 from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.store import MemberStore
-from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow, take
+from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, grow, take
 
 PATIENCE_S = 60.0
 

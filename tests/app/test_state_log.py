@@ -9,8 +9,8 @@ import pytest
 from coord.app.state_log import StateLog
 from coord.raft.messages import AppendEntries
 from coord.store.log.log_writer import MeasuredLogWriter
-from tests.node.single import Single, create, put
-from tests.node.trio import Trio
+from tests.support.node.single import Single, create, put
+from tests.support.node.trio import Trio
 
 
 class Observed:

@@ -36,7 +36,7 @@ from bench.coord_servers import CompiledCoord, Coord
 from bench.curves import CURVES
 from bench.plan import KINDS, QUICK, WARMUP_S, Scale, Trial, estimate_s, plan
 from bench.servers import ServersError, cpu_s
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
 
 SVG = "{http://www.w3.org/2000/svg}"
 

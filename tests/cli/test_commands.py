@@ -25,11 +25,11 @@ from coord.model.errors import (
 )
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode
-from tests.client.virtual import VirtualLoop
-from tests.node.single import Peer, create, put
-from tests.polling import until
-from tests.support.command_cluster import CommandCluster
-from tests.support.memory_cluster import HOSTS
+from tests.support.client.command_cluster import CommandCluster
+from tests.support.client.memory_cluster import HOSTS
+from tests.support.client.virtual import VirtualLoop
+from tests.support.node.single import Peer, create, put
+from tests.support.polling import until
 
 
 def _run(cluster: CommandCluster, *argv: str, stdin: bytes | None = None) -> Result:

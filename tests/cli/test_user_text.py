@@ -26,7 +26,7 @@ from coord.server.words import listings
 from coord.server.words.info import SessionsInfo, WatchInfo, Watching
 from coord_client import OPEN, Acl, CreateMode, connect
 from coord_client.values import WatchChange
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 TEXT = "é\u202e\x1b]0;x\x07\x9b\x7f\r[red]\nforged"
 PATH = "/app/é\u202e\u2066\u2028[red]"

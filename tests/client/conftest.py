@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from coord.model.features import FEATURE_LEVEL
-from tests.client.virtual import now_ms
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import now_ms
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 from unittest import mock
 
 from coord_client import ConnectionState, Scheduler
-from tests.client.helpers import client_of, until
-from tests.client.virtual import now_ms
+from tests.support.client.helpers import client_of, until
+from tests.support.client.virtual import now_ms
 
 
 @contextlib.asynccontextmanager

@@ -14,9 +14,9 @@ from coord.model.limits import DATA_BYTES_MAX, TXN_OPERATIONS_MAX
 from coord_client import Acl, Client, CreateMode
 from coord_client.arguments import checked_data, checked_path, milliseconds, ttl_ms_of
 from coord_client.operations import NEVER_MS
-from tests.client.helpers import client_of
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 TTL = CreateMode.PERSISTENT_TTL
 

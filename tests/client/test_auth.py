@@ -23,9 +23,9 @@ from coord_client.clusters import IDENTIFY
 from coord_client.credentials import CREDENTIALS_MAX
 from coord_client.settings import SessionSettings
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of, settle, until
-from tests.client.virtual import in_virtual_time, now_ms
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time, now_ms
 
 ALICE = ("digest", "alice:secret")
 BOB = ("digest", "bob:secret")

@@ -18,9 +18,9 @@ from coord.store.store import StoreOptions
 from coord.testing import Cluster
 from coord_client import Acl, ChildrenCache, CreateMode, NodeCache, TreeCache, connect, errors, sync
 from coord_client.caches.contents import Contents
-from tests.integration import processes
-from tests.integration.operations import restore_backup
-from tests.polling import until
+from tests.support.cluster import processes
+from tests.support.cluster.operations import restore_backup
+from tests.support.polling import until
 
 PATIENCE_S = 40
 

@@ -15,10 +15,10 @@ from coord.raft import Incarnation, Member, NodeId
 from coord_client import Client, ConnectionState, Group, Lock
 from coord_client.clusters import Identity
 from coord_client.survey import GRACE_S
-from tests.client.helpers import client_of, on_both_lock_paths, settle, until
-from tests.client.virtual import fast_in_virtual_time, now_ms
-from tests.node.single import Moved, NoPeers, create
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, on_both_lock_paths, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import fast_in_virtual_time, now_ms
+from tests.support.node.single import Moved, NoPeers, create
 
 IDS = {"new": b"\x11" * 16, "old": b"\x22" * 16}
 

@@ -21,8 +21,8 @@ from coord_client import Client, connect, transport
 from coord_client.connection import boot_clock_ms, random_spread
 from coord_client.hosts import Host
 from coord_client.resolver import Resolver
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 ROOT = Path(__file__).parents[2]
 

@@ -31,8 +31,8 @@ from coord_client import (
     WorkQueue,
     errors,
 )
-from tests.client.helpers import client_of, settle, until
-from tests.client.virtual import fast_in_virtual_time, now_ms
+from tests.support.client.helpers import client_of, settle, until
+from tests.support.client.virtual import fast_in_virtual_time, now_ms
 
 
 async def first_term(run, work):

@@ -11,8 +11,8 @@ from coord.model.acl import ALL, READ
 from coord.model.instances import decode_instance
 from coord_client import Acl, Catalog, Group, Service, ServiceView, connect, digest_id, errors, sync
 from coord_client.discovery import drain, undrain
-from tests.polling import until
-from tests.snippets import blocks
+from tests.support.polling import until
+from tests.support.snippets import blocks
 
 GUIDE = Path(__file__).parents[2] / "docs/guide/discovery.md"
 

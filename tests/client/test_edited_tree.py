@@ -31,7 +31,7 @@ from coord_client import (
     connect,
     errors,
 )
-from tests.polling import until
+from tests.support.polling import until
 
 RECIPES = {}
 """Generators that start a recipe below ``root``, yield for the edit, and then check the recipe."""

@@ -11,7 +11,7 @@ import pytest
 
 from coord.testing import Cluster
 from coord_client import WorkQueue, connect, errors, sync
-from tests.polling import until, wait_until
+from tests.support.polling import until, wait_until
 
 _paths = itertools.count()
 

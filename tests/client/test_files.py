@@ -11,7 +11,7 @@ import pytest
 
 from coord_client import LiveConfig, connect
 from coord_client.files import overwrite_file, replace_file
-from tests.polling import until
+from tests.support.polling import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs extended attributes")
 

@@ -9,9 +9,9 @@ import pytest
 from coord.model.errors import BadArgumentsError, MisuseError
 from coord.model.recipes import kind_of
 from coord_client import ForeignPathError, Group, LeaderElection, Lock
-from tests.client.helpers import before_grant, client_of, on_both_lock_paths, settle
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import before_grant, client_of, on_both_lock_paths, settle
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 HEX = "0123456789abcdef" * 2
 UUID = "01234567-89ab-cdef-0123-456789abcdef"

@@ -19,9 +19,9 @@ from coord.model.errors import (
 )
 from coord_client import Group, watches
 from coord_client.recipes import Membership
-from tests.client.helpers import client_of, settle, until
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 HOSTS = {"n1", "n2", "n3"}
 

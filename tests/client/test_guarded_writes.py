@@ -8,8 +8,8 @@ import math
 import pytest
 
 from coord_client import ConnectionState, Lock, WorkQueue, errors
-from tests.client.helpers import client_of, on_both_lock_paths, until
-from tests.client.virtual import fast_in_virtual_time
+from tests.support.client.helpers import client_of, on_both_lock_paths, until
+from tests.support.client.virtual import fast_in_virtual_time
 
 
 def cut_off(cluster):

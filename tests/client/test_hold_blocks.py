@@ -10,8 +10,8 @@ import pytest
 from coord_client import Client, LeaderElection, Lock, MultiLock, Semaphore
 from coord_client.errors import MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of, on_both_lock_paths
-from tests.client.virtual import fast_in_virtual_time
+from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.virtual import fast_in_virtual_time
 
 LOCKS = {
     "lock": (Lock, "/l"),

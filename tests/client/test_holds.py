@@ -16,9 +16,9 @@ from coord_client import Client, Hold, Lock
 from coord_client.connection import Link
 from coord_client.hosts import Host
 from coord_client.settings import SessionSettings
-from tests.client.helpers import LOCK_LEVELS, on_both_lock_paths, settle
-from tests.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms
-from tests.support.memory_cluster import Connection, MemoryCluster
+from tests.support.client.helpers import LOCK_LEVELS, on_both_lock_paths, settle
+from tests.support.client.memory_cluster import Connection, MemoryCluster
+from tests.support.client.virtual import fast_in_virtual_time, in_virtual_time, now_ms
 
 TIMEOUT_MS: Final = 3_000
 CLIENTS: Final = 3

@@ -10,7 +10,7 @@ import pytest
 from coord.model.acl import ADMIN
 from coord_client import OPEN, READ_ONLY, Acl, DecodeError, LiveConfig, connect, errors, sync
 from coord_client.caches import config as config_module
-from tests.polling import until
+from tests.support.polling import until
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,8 @@ import pytest
 from coord.testing import Cluster
 from coord_client import CreateMode, Lock, connect
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
-from tests.client.helpers import WRONG_WITH, client_of
-from tests.client.virtual import in_virtual_time
+from tests.support.client.helpers import WRONG_WITH, client_of
+from tests.support.client.virtual import in_virtual_time
 
 
 @pytest.fixture(scope="module")

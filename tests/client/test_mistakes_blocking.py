@@ -16,7 +16,7 @@ import pytest
 from coord.testing import Cluster
 from coord_client import LiveConfig, NodeCache, Service, ServiceView, background, sync
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
-from tests.client.helpers import WRONG_WITH
+from tests.support.client.helpers import WRONG_WITH
 
 
 @pytest.fixture(scope="module")

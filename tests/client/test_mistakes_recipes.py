@@ -31,8 +31,8 @@ from coord_client import (
 )
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from coord_client.sync import SyncClient
-from tests.client.helpers import WRONG_WITH, client_of, on_both_lock_paths
-from tests.client.virtual import fast_in_virtual_time
+from tests.support.client.helpers import WRONG_WITH, client_of, on_both_lock_paths
+from tests.support.client.virtual import fast_in_virtual_time
 
 SELF_WAIT = "already holds; locks are not reentrant"
 STILL_RUNNING = "is still running .* after it was told to stop"

@@ -25,10 +25,10 @@ from coord_client import (
     errors,
 )
 from coord_client.sync import OperationCancelledError, SyncClient
-from tests.client.helpers import client_of, on_both_lock_paths
 from tests.client.scheduling import StuckPool
-from tests.client.virtual import fast_in_virtual_time
-from tests.polling import HANG_AFTER_S, until, wait_until
+from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.virtual import fast_in_virtual_time
+from tests.support.polling import HANG_AFTER_S, until, wait_until
 
 
 def real_time_client(cluster, stop_timeout_s=HANG_AFTER_S):

@@ -25,7 +25,7 @@ import coord_client as aio
 from coord.testing import Cluster
 from coord_client import Partitioner, WorkQueue, connect
 from coord_client.recipes.assignment import assign
-from tests.polling import HANG_AFTER_S, until
+from tests.support.polling import HANG_AFTER_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.xdist_group("orderly-end")]
 PROGRAMS = Path(__file__).parent / "programs"

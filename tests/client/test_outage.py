@@ -17,8 +17,8 @@ from coord_client import (
     errors,
 )
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of, on_both_lock_paths
-from tests.client.virtual import fast_in_virtual_time, now_ms
+from tests.support.client.helpers import client_of, on_both_lock_paths
+from tests.support.client.virtual import fast_in_virtual_time, now_ms
 
 
 def stop(cluster):

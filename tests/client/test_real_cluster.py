@@ -25,7 +25,7 @@ from coord_client import (
     errors,
     sync,
 )
-from tests.integration.processes import Cluster
+from tests.support.cluster.processes import Cluster
 
 ROOT = Path(__file__).parents[2]
 pytestmark = pytest.mark.integration

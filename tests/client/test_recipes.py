@@ -18,9 +18,9 @@ from coord.model.errors import (
 from coord.model.features import LOCK_WAITER_LEVEL
 from coord.model.requests import Create, Multi
 from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock, Semaphore
-from tests.client.helpers import before_grant, client_of, on_both_lock_paths, settle, until
-from tests.client.virtual import in_virtual_time, now_ms
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import before_grant, client_of, on_both_lock_paths, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time, now_ms
 
 HOSTS = {"n1", "n2", "n3"}
 

@@ -19,9 +19,9 @@ from coord.model.errors import (
 )
 from coord.model.limits import SESSIONLESS_IDLE_MS_MAX
 from coord_client import ConnectionState, CreateMode, ReadLevel
-from tests.client.helpers import client_of, forgetful_cluster, settle, until
-from tests.client.virtual import in_virtual_time, now_ms
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, forgetful_cluster, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time, now_ms
 
 
 @in_virtual_time

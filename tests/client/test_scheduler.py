@@ -12,10 +12,10 @@ import threading
 import pytest
 
 from coord_client import Scheduler, errors, sync
-from tests.client.helpers import client_of, until
 from tests.client.scheduling import copy_of, history, succeed
-from tests.client.virtual import fast_in_virtual_time
-from tests.polling import wait_until
+from tests.support.client.helpers import client_of, until
+from tests.support.client.virtual import fast_in_virtual_time
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

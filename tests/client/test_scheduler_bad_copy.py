@@ -11,9 +11,9 @@ import pytest
 
 from coord_client import errors
 from coord_client.work import signal_check
-from tests.client.helpers import until
 from tests.client.scheduling import StuckPool, copy_of, fail, history, ignore_cancellation, succeed
-from tests.client.virtual import fast_in_virtual_time, now_ms
+from tests.support.client.helpers import until
+from tests.support.client.virtual import fast_in_virtual_time, now_ms
 
 pytestmark = pytest.mark.usefixtures("wall_clock", "for_hours")
 

@@ -10,11 +10,11 @@ import pytest
 from coord.model.acl import READ, WRITE, Acl
 from coord_client import Scheduler, connect
 from coord_client.recipes.scheduling.history import History, RunRecord
-from tests.client.helpers import client_of, until
 from tests.client.scheduling import copy_of, history, ignore_cancellation, succeed
-from tests.client.virtual import fast_in_virtual_time, now_ms
-from tests.polling import until as really_until
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import fast_in_virtual_time, now_ms
+from tests.support.polling import until as really_until
 
 
 async def store_as_released(client, count, now):

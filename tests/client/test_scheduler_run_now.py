@@ -12,9 +12,9 @@ from coord.model.acl import CREATE, READ, Acl
 from coord.model.causes import Cause
 from coord_client import Scheduler, connect, errors, sync
 from coord_client.recipes.scheduling.history import History
-from tests.client.helpers import client_of
 from tests.client.scheduling import copy_of, fail, history, succeed
-from tests.client.virtual import fast_in_virtual_time
+from tests.support.client.helpers import client_of
+from tests.support.client.virtual import fast_in_virtual_time
 
 HOUR = {"every_s": 3_600}
 

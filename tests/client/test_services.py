@@ -16,7 +16,7 @@ import pytest
 
 from coord.testing import Cluster
 from coord_client import sync
-from tests.polling import until
+from tests.support.polling import until
 
 pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[2]

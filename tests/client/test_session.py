@@ -23,7 +23,7 @@ from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.session import ConnectionState, Session
 from coord_client.settings import SessionSettings
 from tests.client.session_world import SECRET, Outcome, World
-from tests.node.single import Peer, Single, create
+from tests.support.node.single import Peer, Single, create
 
 COUNTS = st.integers(1, 6)
 STEPS = st.lists(

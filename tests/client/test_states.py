@@ -7,9 +7,9 @@ import asyncio
 from coord_client import Client, ConnectionState
 from coord_client.recipes import Lock
 from coord_client.sync import SyncClient
-from tests.client.helpers import client_of, settle
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, settle
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 
 @in_virtual_time

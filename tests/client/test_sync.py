@@ -25,8 +25,8 @@ from coord.model.errors import (
 )
 from coord_client import Client, ConnectionState, CreateMode, Group, Lock, WatchStream
 from coord_client.sync import SyncClient
-from tests.client.helpers import on_both_lock_paths
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import on_both_lock_paths
+from tests.support.client.memory_cluster import MemoryCluster
 
 ROOT = Path(__file__).parents[2]
 needs_signals = pytest.mark.skipif(
@@ -37,7 +37,7 @@ import os, sys
 from coord.model.errors import MisuseError
 from coord_client import Client
 from coord_client.sync import SyncClient
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.memory_cluster import MemoryCluster
 cluster = MemoryCluster()
 client = SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial))
 client.start()

@@ -1,4 +1,5 @@
-"""``takeover_s`` with real processes and sockets. ``tests/sim/test_takeover.py`` has the timing."""
+"""``takeover_s`` with real processes and sockets. ``tests/system/sim/test_takeover.py`` has the
+timing."""
 
 from __future__ import annotations
 
@@ -15,8 +16,8 @@ from coord.node.gateway.sessions.attach import Attachments
 from coord.testing import Cluster
 from coord_client import Lock, connect, sync
 from coord_client.errors import MisuseError, OperationTimeoutError
-from tests.client.helpers import client_of
-from tests.client.virtual import fast_in_virtual_time
+from tests.support.client.helpers import client_of
+from tests.support.client.virtual import fast_in_virtual_time
 
 PROGRAM = Path(__file__).parent / "programs" / "takeover.py"
 

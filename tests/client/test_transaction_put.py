@@ -19,8 +19,8 @@ from coord_client.errors import (
     OperationTimeoutError,
     TransactionError,
 )
-from tests.client.helpers import between_transactions, client_of
-from tests.client.virtual import in_virtual_time, now_ms
+from tests.support.client.helpers import between_transactions, client_of
+from tests.support.client.virtual import in_virtual_time, now_ms
 
 NOT_TRIED = -2
 

@@ -17,8 +17,8 @@ from types import SimpleNamespace
 import pytest
 
 from coord_client import sync, uwsgi_support
-from tests.integration.processes import free_port
-from tests.polling import HANG_AFTER_S, wait_until
+from tests.support.cluster.processes import free_port
+from tests.support.polling import HANG_AFTER_S, wait_until
 
 pytestmark = [
     pytest.mark.integration,

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from coord_client import OPEN, Client, ConnectionState, errors, sync
-from tests.client.helpers import on_both_lock_paths
-from tests.polling import until
+from tests.support.client.helpers import on_both_lock_paths
+from tests.support.polling import until
 
 
 @pytest.fixture

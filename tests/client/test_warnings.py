@@ -26,8 +26,8 @@ from coord_client import (
     WorkQueue,
 )
 from coord_client.errors import GuardError
-from tests.client.helpers import client_of
-from tests.client.virtual import block_loop, fast_in_virtual_time, now_ms
+from tests.support.client.helpers import client_of
+from tests.support.client.virtual import block_loop, fast_in_virtual_time, now_ms
 
 
 def check_log(caplog, *patterns):

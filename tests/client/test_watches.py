@@ -20,9 +20,9 @@ from coord.node.gateway.watches import subtrees
 from coord.protocol.native.server import NativeCodec
 from coord_client import ChangeKind, WatchBatch, WatchStream, watches
 from coord_client.clusters import IDENTIFY
-from tests.client.helpers import client_of, settle, until
-from tests.client.virtual import in_virtual_time
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import client_of, settle, until
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import in_virtual_time
 
 HOSTS = ("n1", "n2", "n3")
 CREATED, DELETED, DATA = ChangeKind.CREATED, ChangeKind.DELETED, ChangeKind.DATA

@@ -26,8 +26,8 @@ from coord_client import (
     sync,
 )
 from coord_client.recipes.assignment import assign
-from tests.integration.processes import Cluster
-from tests.polling import until
+from tests.support.cluster.processes import Cluster
+from tests.support.polling import until
 
 pytestmark = pytest.mark.integration
 _roots = itertools.count()

@@ -8,8 +8,8 @@ import pytest
 
 from coord_client import Barrier, Counter, Service, WorkQueue, errors
 from coord_client.discovery import drain
-from tests.client.helpers import client_of, forgetful_cluster, until
-from tests.client.virtual import in_virtual_time
+from tests.support.client.helpers import client_of, forgetful_cluster, until
+from tests.support.client.virtual import in_virtual_time
 
 
 @pytest.fixture

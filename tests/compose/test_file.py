@@ -10,9 +10,9 @@ import yaml
 
 from coord.agent.render.template import read_template
 from coord_client import LeaderElection, Service, connect
-from tests.agent.render.rendering import Renderer
 from tests.compose.project import ROOT
-from tests.snippets import understand
+from tests.support.rendering import Renderer
+from tests.support.snippets import understand
 
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))["services"]
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from coord.config import OPTIONS, load
-from tests.snippets import blocks, section, typed
+from tests.support.snippets import blocks, section, typed
 
 PAGE = Path(__file__).parents[2] / "docs/reference/configuration.md"
 

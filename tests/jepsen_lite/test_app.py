@@ -16,7 +16,7 @@ import pytest
 
 from jepsen_lite import cli
 from jepsen_lite.app.processes import is_alive
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(180)]
 ROOT = Path(__file__).parents[2]

@@ -29,7 +29,7 @@ from jepsen_lite.history_file import Writer
 from jepsen_lite.recorder import Recorder
 from jepsen_lite.run import make_directory
 from jepsen_lite.verdict import Verdict
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 HELD = "old attempt, old pause, old hold, new begin, new effect, old proceed, "
 IDLE = "old disconnect, old end, new begin, old reconnect, new remove, new exit, old idle, "

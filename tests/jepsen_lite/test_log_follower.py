@@ -14,7 +14,7 @@ from jepsen_lite.clusters import log_follower
 from jepsen_lite.clusters.local import SETTINGS
 from jepsen_lite.clusters.log_follower import LogFollower, whole_log
 from jepsen_lite.history import entries
-from tests.polling import until
+from tests.support.polling import until
 
 KEPT = int(SETTINGS["storage.log_entries_kept"])
 PAGE = 300

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_lite.clusters.process import ServerProcess
-from tests.polling import until
+from tests.support.polling import until
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 DEAF = [*SLEEPER[:2], f"import signal; signal.signal(signal.SIGTERM, 1); {SLEEPER[2]}"]

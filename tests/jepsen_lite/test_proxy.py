@@ -12,7 +12,7 @@ from jepsen_lite.clusters import proxy as proxies
 from jepsen_lite.clusters.network_state import CLEAR, CUT, Conditions, NetworkState, Path
 from jepsen_lite.clusters.pipe import Frames, Late, Pipe
 from tests.jepsen_lite.wires import WITHIN_S, frame, world
-from tests.polling import until
+from tests.support.polling import until
 
 THERE, BACK = ("n1", "n2"), ("n2", "n1")
 MANY = [frame(b"%04d" % number) for number in range(300)]

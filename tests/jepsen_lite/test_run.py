@@ -21,7 +21,7 @@ from jepsen_lite.settings import Settings
 from jepsen_lite.verdict import Verdict
 from jepsen_lite.workloads import WORKLOADS
 from jepsen_lite.workloads.recipes import RecipeWorkload
-from tests.jepsen_lite.recipe_bugs import BUGS
+from tests.support.recipe_bugs import BUGS
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from coord.cli.root import root
 from coord_client import digest_id
-from tests.integration.processes import ServedNode, initial_members
+from tests.support.cluster.processes import ServedNode, initial_members
 
 SUPER = "super:migrate"
 SUPER_DIGEST = digest_id("super", "migrate")

@@ -17,9 +17,9 @@ from coord.model.acl import ALL, Acl
 from coord.model.limits import NAME_BYTES_MAX, VALUE_BYTES_MAX
 from coord.protocol.zookeeper.jute import packed_acl
 from coord_client import digest_id
-from tests.integration.processes import HOST, free_port, initial_members
 from tests.migrate.conftest import Target, coord, dump, kazoo
-from tests.migrate.files import SESSION, create, log, node, snapshot, with_digest
+from tests.support.cluster.processes import HOST, free_port, initial_members
+from tests.support.zookeeper.files import SESSION, create, log, node, snapshot, with_digest
 
 
 def source(tmp_path, *nodes, sessions=()):

@@ -9,11 +9,11 @@ import pytest
 
 from coord.model.acl import OPEN
 from coord_client import CreateMode, Lock, WorkQueue, connect, errors
-from tests.compat.releases import CURRENT
-from tests.compat.servers import Server
-from tests.integration.processes import initial_members
 from tests.migrate.conftest import coord, kazoo
-from tests.migrate.files import node, snapshot
+from tests.support.cluster.processes import initial_members
+from tests.support.cluster.released_servers import Server
+from tests.support.cluster.releases import CURRENT
+from tests.support.zookeeper.files import node, snapshot
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 LAST = 2**31 - 1

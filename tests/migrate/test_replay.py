@@ -12,7 +12,7 @@ from coord.migrate.staging import staged
 from coord.model.acl import READ_ONLY
 from coord.model.errors import CorruptionError, DirectoryInUseError, StorageError
 from coord.protocol.zookeeper.jute import INT, packed_acl
-from tests.migrate.files import (
+from tests.support.zookeeper.files import (
     EPOCH,
     SESSION,
     append_digest,

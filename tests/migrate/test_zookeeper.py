@@ -18,11 +18,11 @@ import pytest
 from coord.migrate.wire import Ensemble, connected
 from coord.protocol.zookeeper.jute import OPEN_ON_WIRE, packed_buffer
 from coord_client.hosts import parse_connect_string
-from tests.integration.processes import HOST, Cluster, four_letter_word, free_port
 from tests.migrate.conftest import CREDENTIALS, SUPER_DIGEST, coord, dump, kazoo
-from tests.polling import HANG_AFTER_S, wait_until
-from tests.zookeeper_clients.ensembles import ZooKeeperEnsemble
-from tests.zookeeper_server import QUICK_START, ZooKeeperServer, debian_jars
+from tests.support.cluster.processes import HOST, Cluster, four_letter_word, free_port
+from tests.support.polling import HANG_AFTER_S, wait_until
+from tests.support.zookeeper.ensembles import ZooKeeperEnsemble
+from tests.support.zookeeper.server import QUICK_START, ZooKeeperServer, debian_jars
 
 pytestmark = [
     pytest.mark.long,

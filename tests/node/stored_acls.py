@@ -5,9 +5,9 @@ from __future__ import annotations
 from coord.model import acl as acls
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
-from tests.node import zookeeper as zk
-from tests.node.single import Single, create
-from tests.node.stepping import ONE_STEP, count_entries, growth
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Single, create
+from tests.support.node.stepping import ONE_STEP, count_entries, growth
 
 ENTRIES = 3_000
 PATHS = [f"/d/{n}" for n in range(10)]

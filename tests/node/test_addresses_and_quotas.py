@@ -11,7 +11,7 @@ from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.model.errors import BadArgumentsError, NoAuthError, QuotaExceededError
 from coord_client.admin import Admin
 from coord_client.credentials import digest_id
-from tests.node.single import Peer, Single, create, get, put
+from tests.support.node.single import Peer, Single, create, get, put
 
 INSIDE = (Acl(ALL, "ip", "198.51.100.0/24"),)
 OUTSIDE = (Acl(ALL, "ip", "192.0.2.0/24"),)

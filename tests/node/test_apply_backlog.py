@@ -7,9 +7,9 @@ import pytest
 from coord.model import requests as rq
 from coord.model.limits import CONNECTION_REQUESTS_MAX
 from coord.node.peers.messages import Forward
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, create, put
-from tests.node.trio import Trio
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, create, put
+from tests.support.node.trio import Trio
 
 TIMEOUT_MS = 2_000
 BACKLOG_MS = 15_000

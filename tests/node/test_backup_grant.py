@@ -7,8 +7,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, UnimplementedError
 from coord.model.features import FEATURE_LEVEL
-from tests.node.accounts import DENIED, change, logged_in, request
-from tests.node.single import Single, create, get, put
+from tests.support.node.accounts import DENIED, change, logged_in, request
+from tests.support.node.single import Single, create, get, put
 
 LOCAL = "127.0.0.1:1"
 BACKUP = rq.Admin(rq.BACKUP, {})

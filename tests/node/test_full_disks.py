@@ -9,7 +9,7 @@ from coord.model.acl import OPEN
 from coord.model.errors import NoSpaceError
 from coord.node.core.space_tracker import SpaceTracker
 from coord.node.peers.messages import SessionHeartbeats
-from tests.node.trio import Trio
+from tests.support.node.trio import Trio
 
 CREATE = rq.Create("/a", b"", OPEN, 0, 0)
 

@@ -7,8 +7,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import BadArgumentsError, NoAuthError, NoSpaceError, UnimplementedError
 from coord.model.features import FEATURE_LEVEL
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.trio import Trio
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.trio import Trio
 
 LOCAL = "127.0.0.1:1"
 SECRET = b"hunter2" * 1_000

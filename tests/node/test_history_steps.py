@@ -20,10 +20,10 @@ from coord.node.view.checks import Checks
 from coord.node.view.views import View
 from coord.store.query import history, last_acls
 from coord.store.query.reader import TreeReader
-from tests.node.single import Single, create, put
-from tests.node.stepping import changes
-from tests.store.query import large_deletes
-from tests.store.query.large_deletes import (
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import changes
+from tests.support.store import large_deletes
+from tests.support.store.large_deletes import (
     PATHS,
     acl_of,
     delete_all,

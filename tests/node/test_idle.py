@@ -9,7 +9,7 @@ from coord.model.limits import HEARTBEAT_MS, TICK_MS
 from coord.node.peers.messages import SessionHeartbeats, SessionHeartbeatsConfirmed
 from coord.raft.messages import Heartbeat, HeartbeatResponse
 from coord.session.heartbeats import BATCH_INTERVAL_MS
-from tests.node.trio import Trio
+from tests.support.node.trio import Trio
 
 
 def record_sent(server):

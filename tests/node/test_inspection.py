@@ -12,9 +12,9 @@ from coord.node.admin.peer_calls import CALL_MS_MAX
 from coord.node.gateway.base import sampler
 from coord.node.no_host import NoHost
 from coord.node.peers.messages import AdminAnswer
-from tests.node.accounts import change, logged_in
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.trio import Trio
+from tests.support.node.accounts import change, logged_in
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.trio import Trio
 
 LOCAL = "127.0.0.1:5000"
 

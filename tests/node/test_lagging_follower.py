@@ -10,10 +10,10 @@ from coord.model.errors import NoAuthError
 from coord.model.inherit_rules import RECIPE_PATH
 from coord.model.znode import CreateMode
 from coord.node.gateway.auth.identity import digest_of
-from tests.node import zookeeper as zk
-from tests.node.accounts import auth, change
-from tests.node.single import create
-from tests.node.trio import Trio
+from tests.support.node import zookeeper as zk
+from tests.support.node.accounts import auth, change
+from tests.support.node.single import create
+from tests.support.node.trio import Trio
 
 PRIVATE = (Acl(ALL, "digest", digest_of("app:secret")),)
 

@@ -23,10 +23,10 @@ from coord.model.operations import (
 from coord.node.gateway.auth.audit import Audit
 from coord.protocol.native import requests as native
 from coord.store.apply import tree
-from tests.node.accounts import DENIED, REQUIRED, change, logged_in
-from tests.node.audit import Records
-from tests.node.single import Peer, Single, create, put
-from tests.store.tree_fixtures import Log, make_memory
+from tests.support.node.accounts import DENIED, REQUIRED, change, logged_in
+from tests.support.node.audit import Records
+from tests.support.node.single import Peer, Single, create, put
+from tests.support.store.tree_fixtures import Log, make_memory
 
 LOCAL = "127.0.0.1:1"
 FIELDS = {

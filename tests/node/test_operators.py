@@ -10,8 +10,8 @@ from coord.model.causes import Cause
 from coord.model.features import FEATURE_LEVEL
 from coord.model.networks import LOCAL_SOCKET
 from coord.model.operations import ADMIN, Caller
-from tests.node.accounts import ANN, DENIED, REQUIRED, change, logged_in, request
-from tests.node.single import Peer, Single
+from tests.support.node.accounts import ANN, DENIED, REQUIRED, change, logged_in, request
+from tests.support.node.single import Peer, Single
 
 LOOPBACK = ("127.0.0.1:4000", "127.0.0.6:4000", "::1:4000", "::ffff:127.0.0.1:4000")
 FOR_OPERATORS = [op for op, it in ADMIN.items() if it.caller in (Caller.OPERATOR, Caller.BACKUP)]

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from coord.node.scheduler import END_SLICE, JobQueue, Priority, Scheduler, named, one_step
-from tests.node import zookeeper as zk
-from tests.node.single import Hands, Single, create
-from tests.node.stepping import ONE_STEP, fill, iterate
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Hands, Single, create
+from tests.support.node.stepping import ONE_STEP, fill, iterate
 
 SLICE_MS = 10
 """A step that takes this long uses up any slice, and is not yet slow."""

@@ -17,9 +17,9 @@ from coord.model.unpacking import Unpacking
 from coord.node.admin import search
 from coord.node.gateway.auth.identity import digest_of
 from coord.node.view import walk
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.single import Single, create, put
-from tests.node.stepping import MEGABYTE, ONE_STEP, fill, growth, write
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import MEGABYTE, ONE_STEP, fill, growth, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 

@@ -15,14 +15,14 @@ from coord.model.limits import SESSIONLESS_IDLE_MS_MAX
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.framing import LENGTH
 from coord.protocol.native.requests import ADMIN_OPERATIONS
-from tests.node.single import Peer, Single, get
-from tests.protocol.strategies import (
+from tests.support.native_strategies import (
     DEEP,
     admin_arguments,
     near_requests,
     packed_deep,
     usual_stack,
 )
+from tests.support.node.single import Peer, Single, get
 
 HERE = "127.0.0.1:4000"
 """From the node's own machine: there nobody needs to be the super user."""

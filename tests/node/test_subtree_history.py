@@ -15,9 +15,9 @@ from coord.model.znode import CreateMode
 from coord.node.view import subtree_history
 from coord.node.view.subtree_history import changed_since
 from coord.store.query import history
-from tests.node.single import Single, create
-from tests.node.stepping import ONE_STEP, count_entries, growth
-from tests.store.tree_fixtures import Log, make_memory
+from tests.support.node.single import Single, create
+from tests.support.node.stepping import ONE_STEP, count_entries, growth
+from tests.support.store.tree_fixtures import Log, make_memory
 
 PATHS = [f"/n{number}" for number in range(900)]
 CONTAINERS = ["/c" * depth for depth in range(12, 0, -1)]

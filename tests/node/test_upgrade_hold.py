@@ -8,8 +8,8 @@ from coord.model import requests as rq
 from coord.model.errors import MembershipError, NoAuthError
 from coord.model.features import FEATURE_LEVEL, added_between
 from coord.raft import Member, Membership
-from tests.node.single import Hands, Peer
-from tests.node.trio import Server, Trio
+from tests.support.node.single import Hands, Peer
+from tests.support.node.trio import Server, Trio
 
 LOCAL = "127.0.0.1:1"
 

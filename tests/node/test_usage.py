@@ -11,9 +11,9 @@ from coord.model.steps import to_end
 from coord.node.gateway.auth.identity import digest_of
 from coord.node.view import usage, walk
 from coord.protocol.native.usage import Size, read_usage
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.single import Single, create, put
-from tests.node.stepping import ONE_STEP, count_calls, fill, growth, write
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import ONE_STEP, count_calls, fill, growth, write
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:pw")),)
 LARGE = 100_000

@@ -16,9 +16,9 @@ from coord.model.znode import CreateMode
 from coord.node.admin.search import search_page
 from coord.node.gateway.auth.identity import digest_of
 from coord.node.view.views import View
-from tests.node.accounts import logged_in
-from tests.node.single import Single, create, put
-from tests.node.stepping import MEGABYTE, count_entries, fill, work_per_step, write
+from tests.support.node.accounts import logged_in
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import MEGABYTE, count_entries, fill, work_per_step, write
 
 ANN = ("digest", digest_of("ann:pw"))
 PRIVATE = (Acl(ALL, *ANN),)

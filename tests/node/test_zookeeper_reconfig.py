@@ -14,9 +14,9 @@ from coord.node.core.replacement import Addresses
 from coord.node.gateway.auth.identity import digest_of
 from coord.raft.types import Incarnation, Member, MemberRole, Membership, NodeId
 from tests.node.core.fake_leader import MEMBERS, hello, make_manager, propose
-from tests.node.single import Single
-from tests.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
-from tests.protocol.jute import i64, text
+from tests.support.node.single import Single
+from tests.support.node.zookeeper import Request, ZooPeer, auth, exists, get, put, zoo
+from tests.support.zookeeper.jute import i64, text
 
 ONE: Final = "server.1=localhost:2281:2282:participant;localhost:2181"
 

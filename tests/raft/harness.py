@@ -44,7 +44,7 @@ from coord.raft.messages import InstallSnapshot
 from coord.raft.violation import InvariantViolation
 from tests.raft.describe import describe_message
 from tests.raft.memory_storage import MemoryStorage
-from tests.sim.engine.raft_invariants import ClusterChecker, Key
+from tests.support.raft_invariants import ClusterChecker, Key
 
 TICK = 20_000
 SECOND = 1_000_000

@@ -41,7 +41,7 @@ from coord.raft import (
     Role,
 )
 from coord.raft.messages import InstallSnapshot
-from tests.datadriven import Case
+from tests.raft.datadriven import Case
 from tests.raft.describe import (
     describe_membership,
     describe_message,

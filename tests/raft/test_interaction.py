@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests import datadriven
+from tests.raft import datadriven
 from tests.raft.interaction import Interaction
 
 SCRIPTS = sorted((Path(__file__).parent / "testdata").glob("*.txt"))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.loops import BOTH, ONE, LoopFactory
+from tests.support.loops import BOTH, ONE, LoopFactory
 
 
 @pytest.hookimpl(optionalhook=True)

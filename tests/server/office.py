@@ -10,7 +10,7 @@ from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words.collect import Collector
 from coord.server.words.info import SettingsInfo
 from coord.server.words.responder import WordResponder
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 VERSION = "3.9.3-coord-0.1.0, built on 2026-01-31 12:00 UTC"
 SETTINGS = SettingsInfo(

@@ -11,7 +11,7 @@ import pytest
 
 from coord.server import audit_file
 from coord.server.audit_file import AuditFile
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from coord.protocol.native.client import ClientCodec, encode_request
 from coord.protocol.sniff import HELLO, VERSION
 from coord.server.newcomers import Newcomers
 from coord.server.pacing import PacedConnection, Shared
-from tests.node.single import Single, get, put
-from tests.node.stepping import growth, iterate
+from tests.support.node.single import Single, get, put
+from tests.support.node.stepping import growth, iterate
 
 
 class Socket:

@@ -21,7 +21,7 @@ from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.server.listener import ClientListener
 from coord.server.newcomers import Newcomers
 from coord.tls.failures import TLS_NOT_ENABLED
-from tests.protocol import jute
+from tests.support.zookeeper import jute
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 

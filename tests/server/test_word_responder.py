@@ -13,8 +13,8 @@ from coord.model.acl import OPEN
 from coord.protocol.sniff import FOUR_LETTER_WORDS
 from coord.server.words import admin_server, collect, machine
 from coord.server.words.responder import ALWAYS, WHILE_SERVING
-from tests.node.single import Peer, create, get, put
 from tests.server.office import VERSION, Office
+from tests.support.node.single import Peer, create, get, put
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from queue import SimpleQueue
 from coord.raft.types import HardState, Index, Term
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
-from tests.store.log_fixtures import lmdb_log_env, make_slice, snapshot
+from tests.support.store.log_fixtures import lmdb_log_env, make_slice, snapshot
 
 
 def payload(index: int, term: int) -> bytes:

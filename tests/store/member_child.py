@@ -16,8 +16,8 @@ from coord.store.datadir.open import open_member_store
 from coord.store.datadir.verify_snapshot import verify
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite
-from tests.store.log_fixtures import MEMBERS
-from tests.store.store_fixtures import CLUSTER, OPTIONS, Loop, catch_up, entry
+from tests.support.store.log_fixtures import MEMBERS
+from tests.support.store.store_fixtures import CLUSTER, OPTIONS, Loop, catch_up, entry
 
 
 def main() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.tls.pki import Pki
+from tests.support.tls.pki import Pki
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ import pytest
 from cryptography import x509
 
 from coord.app.tls import ServerTls
-from tests.tls.other_ca import Party, pem
-from tests.tls.pki import Pki, configured
-from tests.tls.serving import connect, is_served, listening
+from tests.support.tls.other_ca import Party, pem
+from tests.support.tls.pki import Pki, configured
+from tests.support.tls.serving import connect, is_served, listening
 
 pytestmark = pytest.mark.needs("openssl")
 

@@ -16,8 +16,8 @@ from coord_client import tls as client_tls
 from coord_client.hosts import Host
 from coord_client.tls import tls_context
 from coord_client.transport import Link, TcpDialer
-from tests.polling import until
-from tests.tls.pki import Pki, configured
+from tests.support.polling import until
+from tests.support.tls.pki import Pki, configured
 
 HOST = "127.0.0.1"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from coord.app import tls as module
-from tests.tls.pki import configured
+from tests.support.tls.pki import configured
 
 
 async def test_the_warning_is_logged_once_a_day(pki, caplog, monkeypatch):

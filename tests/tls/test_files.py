@@ -16,7 +16,7 @@ from coord import config
 from coord.app.tls import ServerTls
 from coord.model.errors import ConfigError
 from coord.tls.certificates import load_certificates, subject_of
-from tests.tls.pki import Pki, configured
+from tests.support.tls.pki import Pki, configured
 
 PAGE = Path(__file__).parents[2] / "docs" / "operations" / "security.md"
 

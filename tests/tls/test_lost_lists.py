@@ -9,9 +9,9 @@ from coord.app.tls import ServerTls
 from coord.model.errors import ConfigError
 from coord.store.datadir.files import REVOKED_FILE
 from coord.tls import authority, revocation
-from tests.tls.other_ca import Party, pem
-from tests.tls.pki import DAY, Pki, configured, crl
-from tests.tls.serving import connect, is_served, listening
+from tests.support.tls.other_ca import Party, pem
+from tests.support.tls.pki import DAY, Pki, configured, crl
+from tests.support.tls.serving import connect, is_served, listening
 
 
 class Server:

@@ -16,8 +16,8 @@ from coord.node.peers.roster import Roster
 from coord.node.peers.transport import PeerTransport
 from coord.tls.peers import PeerTls
 from coord_client.tls import tls_context
-from tests.polling import until
-from tests.tls.pki import Pki, configured
+from tests.support.polling import until
+from tests.support.tls.pki import Pki, configured
 
 
 class Links:

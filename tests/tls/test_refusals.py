@@ -22,8 +22,8 @@ from coord_client import Client, connect
 from coord_client.settings import SessionSettings
 from coord_client.tls import tls_context
 from coord_client.transport import TcpDialer
-from tests.integration.processes import HOST, Cluster, free_port
-from tests.tls.pki import Pki, crl
+from tests.support.cluster.processes import HOST, Cluster, free_port
+from tests.support.tls.pki import Pki, crl
 
 pytestmark = pytest.mark.integration
 

@@ -14,9 +14,9 @@ from coord.model.diagnosis import diagnose
 from coord.model.status_views import NodeView
 from coord.tls import authority
 from coord_client.tls import tls_context
-from tests.tls.other_ca import Party, pem
-from tests.tls.pki import DAY, Pki, configured, crl
-from tests.tls.serving import HOST, Echo, connect, is_served, listening
+from tests.support.tls.other_ca import Party, pem
+from tests.support.tls.pki import DAY, Pki, configured, crl
+from tests.support.tls.serving import HOST, Echo, connect, is_served, listening
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ import pytest
 from coord.app.tls import ServerTls
 from coord.tls.stream import TlsStream
 from coord_client.tls import tls_context
-from tests.tls.pki import configured, crl
-from tests.tls.serving import HOST, connect, is_served, listening
+from tests.support.tls.pki import configured, crl
+from tests.support.tls.serving import HOST, connect, is_served, listening
 
 
 class Who(asyncio.Protocol):

@@ -90,8 +90,8 @@ class LocalNode:
 class LocalCluster(CoordCluster):
     """``count`` voters and ``observers`` further nodes under ``work_dir``.
 
-    ``planted``: a bug of ``tests.mutants`` to start them with. ``with_disks``: preload the disk
-    fault shim, which slows the nodes a little even without a fault.
+    ``planted``: a bug of ``tests.system.mutants`` to start them with. ``with_disks``: preload the
+    disk fault shim, which slows the nodes a little even without a fault.
     """
 
     name = "local"
@@ -171,7 +171,7 @@ class LocalCluster(CoordCluster):
             "peers.dial": ",".join(f"{number}={address}" for number, address in dial.items()),
             **self._settings,
         }
-        planted = ["tests.mutants", self._planted, "-m"] if self._planted else []
+        planted = ["tests.system.mutants", self._planted, "-m"] if self._planted else []
         node.command = [sys.executable, "-m", *planted, "jepsen_lite.servers"]
 
     def _proxy(self, source: str, destination: str, target: tuple[str, int]) -> int:

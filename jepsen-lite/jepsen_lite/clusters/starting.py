@@ -28,16 +28,21 @@ OURS: Final = {"local": LocalCluster, "netns": NetnsCluster}
 
 def _require_server_bug(name: str) -> None:
     """A client bug has no effect in a server, so the run would pass without testing it."""
-    command = [sys.executable, "-m", "tests.mutants", "list", "--json"]
+    command = [sys.executable, "-m", "tests.system.mutants", "list", "--json"]
     listed = subprocess.run(command, capture_output=True, text=True, check=False)
     if listed.returncode:
-        raise ClusterError("--planted requires a source checkout: `python -m tests.mutants` failed")
+        raise ClusterError(
+            "--planted requires a source checkout: `python -m tests.system.mutants` failed"
+        )
     sides = {bug["name"]: bug["side"] for bug in map(json.loads, listed.stdout.splitlines())}
     if name not in sides:
-        raise ClusterError(f"unknown planted bug {name!r}; see `python -m tests.mutants list`")
+        raise ClusterError(
+            f"unknown planted bug {name!r}; see `python -m tests.system.mutants list`"
+        )
     if sides[name] != "server":
         raise ClusterError(
-            f"{name} is a client bug; use `python -m tests.mutants {name} -m jepsen_lite run ...`"
+            f"{name} is a client bug; "
+            f"use `python -m tests.system.mutants {name} -m jepsen_lite run ...`"
         )
 
 

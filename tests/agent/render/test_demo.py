@@ -17,8 +17,8 @@ import pytest
 from coord.cli.common.context import SESSION_TIMEOUT_S
 from coord_client import connect
 from coord_client.discovery import drain
-from tests.agent.render.rendering import wait_until
-from tests.integration.processes import four_letter_word, free_port
+from tests.support.cluster.processes import four_letter_word, free_port
+from tests.support.rendering import wait_until
 
 DEMO = Path(__file__).parents[3] / "examples" / "ha-web"
 CLIENTS = 4

@@ -11,8 +11,8 @@ import pytest
 
 from coord.agent.render.interval import ReloadInterval
 from coord.agent.render.task import RenderSettings
-from tests.agent.render.rendering import Renderer, wait_until
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
+from tests.support.rendering import Renderer, wait_until
 
 RELOAD = "echo $(cat a b) >> loaded; while test -e busy; do sleep 0.01; done; test ! -e broken"
 """Records what the program has read. The files ``busy`` and ``broken`` delay it and fail it."""

@@ -16,7 +16,7 @@ from coord.cli.agent.config import load
 from coord.model.errors import ConfigError, ConnectionLostError
 from coord_client import connect
 from coord_client.discovery import Service
-from tests.agent.render.rendering import Renderer, wait_until
+from tests.support.rendering import Renderer, wait_until
 
 IDS = "{{ instances('web') | map(attribute='id') | join }}"
 VALUE = "{{ get('/value') }}"

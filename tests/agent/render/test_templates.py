@@ -21,10 +21,10 @@ from coord.agent.render.template import READERS, Template, read_template
 from coord.agent.shell import failure_of, kill_group
 from coord.model.errors import ConfigError
 from coord_client.discovery import Instance, Service, drain
-from tests.agent.network import can_create_namespaces
-from tests.agent.render.rendering import Renderer
-from tests.integration.processes import free_port
-from tests.polling import until
+from tests.support.cluster.processes import free_port
+from tests.support.namespaces import can_create_namespaces
+from tests.support.polling import until
+from tests.support.rendering import Renderer
 
 NGINX_MAIN = """
 daemon off; pid nginx.pid; error_log error.log; events {}

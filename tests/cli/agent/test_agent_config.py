@@ -15,7 +15,7 @@ import pytest
 from coord.cli.agent import config
 from coord.model.errors import ConfigError
 from coord_client import connect
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
 
 ROOT = Path(__file__).parents[3]
 WEB = '[[register]]\nname = "web"\naddress = "10.0.0.1"\nport = 80\n'

@@ -26,8 +26,8 @@ from coord.agent.tasks import Report, Task
 from coord.cli.agent import config
 from coord.cli.root import root
 from coord.model.errors import ConfigError
-from tests.integration.processes import HOST, Cluster, free_port
-from tests.polling import wait_until
+from tests.support.cluster.processes import HOST, Cluster, free_port
+from tests.support.polling import wait_until
 
 WEB = '[[register]]\nname = "web"\naddress = "10.0.0.1"\nport = 80\ndrain_time = 0\n'
 RENDER = '[[render]]\ntemplate = "{}"\ndest = "{}"\n'

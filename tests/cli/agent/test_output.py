@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from coord_client import sync
-from tests.polling import until
+from tests.support.polling import until
 
 pytestmark = pytest.mark.integration
 

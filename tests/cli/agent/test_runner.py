@@ -11,7 +11,7 @@ import pytest
 
 from coord.cli.agent.runner import _supervise
 from coord.model.errors import NoAuthError
-from tests.polling import HANG_AFTER_S
+from tests.support.polling import HANG_AFTER_S
 
 
 async def test_a_rejection_during_a_timeout_stops_the_task():

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
 from coord.cli.root import root
-from tests.integration.processes import free_port
+from tests.support.cluster.processes import free_port
 
 TASKS = """
 [[register]]

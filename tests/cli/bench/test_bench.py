@@ -24,8 +24,8 @@ from coord.model import requests as rq
 from coord.model.acl import READ_ONLY
 from coord.model.errors import NoAuthError
 from coord.model.types import ReadLevel
-from tests.client.virtual import fast_in_virtual_time
-from tests.support.command_cluster import CommandCluster
+from tests.support.client.command_cluster import CommandCluster
+from tests.support.client.virtual import fast_in_virtual_time
 
 PLAN = Plan("/bench", depth=3, seconds=2.0, size=10, level=ReadLevel.STALE)
 STEP_S = 0.001

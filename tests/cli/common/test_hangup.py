@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.integration.processes import ServedNode, initial_members, is_serving
+from tests.support.cluster.processes import ServedNode, initial_members, is_serving
 
 pytestmark = pytest.mark.integration
 

@@ -19,7 +19,7 @@ from coord.model.acl import ALL, READ, Acl
 from coord.model.credential_text import FILE_BYTES_MAX
 from coord.model.requests import Auth
 from coord_client import Client, digest_id
-from tests.support.command_cluster import CommandCluster
+from tests.support.client.command_cluster import CommandCluster
 
 SUPER = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 READERS = Acl(READ, "world", "anyone")

@@ -20,7 +20,7 @@ from coord.node.view import subtree_states
 from coord.testing import Cluster
 from coord_client import sync
 from tests.cli.data.revert_world import LOCAL, OWN, World
-from tests.snippets import blocks
+from tests.support.snippets import blocks
 
 ANN = {"COORD_AUTH": "digest:ann:pw"}
 FILE = Path("app.json")

@@ -41,8 +41,8 @@ KINDS = pytest.mark.parametrize("kind", ["backup", "export"])
 
 
 def as_lmdb(file):
-    """Rewrite the backup of a simulated disk in a real server's format. ``tests/compat`` reads
-    backups that real servers wrote."""
+    """Rewrite the backup of a simulated disk in a real server's format. ``tests/system/compat``
+    reads backups that real servers wrote."""
     image, metadata, _ = open_sealed(file.name, file.read_bytes())
     file.unlink()
     with lmdb.open(

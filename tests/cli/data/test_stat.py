@@ -14,7 +14,7 @@ from coord.model.errors import UnimplementedError
 from coord.testing import Cluster
 from coord_client import CreateMode, sync
 from tests.cli.data.revert_world import World
-from tests.support.command_cluster import CommandCluster
+from tests.support.client.command_cluster import CommandCluster
 
 
 @pytest.fixture(scope="module")

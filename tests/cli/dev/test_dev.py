@@ -19,7 +19,7 @@ from urllib.request import urlopen
 import pytest
 
 from coord.cli.common import exits
-from tests.cli.processes import dev_port, is_running, pidfd_open
+from tests.support.cluster.descendants import dev_port, is_running, pidfd_open
 
 pytestmark = [
     pytest.mark.integration,

@@ -18,8 +18,8 @@ import pytest
 from coord.cli.dev.layout import DevNode, Layout
 from coord.cli.dev.supervisor import Running, Supervisor
 from coord.model.errors import ConfigError
-from tests.cli.processes import dev_port, is_running
-from tests.polling import until
+from tests.support.cluster.descendants import dev_port, is_running
+from tests.support.polling import until
 
 ROOT = Path(__file__).parents[3]
 STUB = Path(__file__).parents[1] / "stub_node.py"

@@ -23,9 +23,9 @@ from coord.cli.root import root
 from coord.model.features import FEATURE_LEVEL
 from coord_client import Client
 from coord_client.recipes import Lock
-from tests.client.helpers import on_both_lock_paths
-from tests.polling import until
-from tests.support.memory_cluster import MemoryCluster
+from tests.support.client.helpers import on_both_lock_paths
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.polling import until
 
 Meanwhile = Callable[[MemoryCluster, Client], None]
 

@@ -14,7 +14,7 @@ import pytest
 
 from coord.cli.common import exits
 from tests.cli.job_runner import RUNNER
-from tests.cli.processes import is_running, pidfd_open, pidfd_send_signal
+from tests.support.cluster.descendants import is_running, pidfd_open, pidfd_send_signal
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs subreapers and /proc")
 

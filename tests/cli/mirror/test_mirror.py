@@ -22,7 +22,7 @@ from coord.cli.root import root
 from coord.model.acl import ADMIN, ALL, READ
 from coord.model.limits import DATA_BYTES_MAX
 from coord_client import Acl, CreateMode, digest_id, errors, sync
-from tests.polling import until
+from tests.support.polling import until
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ from coord.config import load
 from coord.config.comparison import security_settings, shared_settings
 from coord.model import requests as rq
 from coord.protocol.native import requests as decoders
-from tests.integration.processes import Cluster, free_port
+from tests.support.cluster.processes import Cluster, free_port
 
 
 def _run(*arguments):

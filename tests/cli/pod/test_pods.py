@@ -21,9 +21,9 @@ from coord.cli.pod.kubernetes import ApiError, Kubernetes
 from coord.cli.pod.plan import Probe
 from coord.model.errors import ForeignDataError, StorageError
 from coord_client.tls import tls_context
-from tests.integration.processes import free_port
-from tests.polling import wait_until
-from tests.store.store_fixtures import DirectoryMachine
+from tests.support.cluster.processes import free_port
+from tests.support.polling import wait_until
+from tests.support.store.store_fixtures import DirectoryMachine
 
 pytestmark = pytest.mark.integration
 HOST = "127.0.0.1"

@@ -14,8 +14,8 @@ from coord.cli.root import root
 from coord.model.errors import ConfigError, OperationTimeoutError
 from coord.model.features import FEATURE_LEVEL
 from coord_client import connect
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
-from tests.polling import until
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
+from tests.support.polling import until
 
 
 def run(*argv, code=0, **env):

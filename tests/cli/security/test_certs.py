@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from coord.app.tls import ServerTls
 from coord.cli.root import root
 from coord.tls.authority import Identity
-from tests.tls.other_ca import Party, pem
-from tests.tls.pki import Pki, configured
+from tests.support.tls.other_ca import Party, pem
+from tests.support.tls.pki import Pki, configured
 
 
 @pytest.fixture

@@ -18,9 +18,9 @@ from coord.cli.security import authority
 from coord.cli.security.replacement import STEPS
 from coord.tls.authority import Identity
 from coord.tls.certificates import load_certificates
-from tests.tls.other_ca import Party, pem
-from tests.tls.pki import configured
-from tests.tls.serving import connect, is_served, listening
+from tests.support.tls.other_ca import Party, pem
+from tests.support.tls.pki import configured
+from tests.support.tls.serving import connect, is_served, listening
 
 
 class Operator:

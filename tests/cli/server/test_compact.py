@@ -24,7 +24,7 @@ from coord.store.datadir.compact import compact
 from coord.store.datadir.lock import DirectoryLock
 from coord.store.engine.lmdb_kv import open_environment
 from coord.store.log.raft_log import LogWrite, RaftLog
-from tests.store.store_fixtures import (
+from tests.support.store.store_fixtures import (
     DirectoryMachine,
     bootstrapped,
     catch_up,

@@ -18,8 +18,8 @@ from coord.cli.server.config import config_group
 from coord.cli.server.from_zookeeper import is_taken
 from coord.config import load
 from coord.model.errors import ConfigError
-from tests.integration.processes import Cluster, ServedNode, four_letter_word, free_port
-from tests.polling import until
+from tests.support.cluster.processes import Cluster, ServedNode, four_letter_word, free_port
+from tests.support.polling import until
 
 ENSEMBLE = """\
 tickTime=2000

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from coord.cli.root import root
-from tests.compat.releases import FIRST_RELEASE
+from tests.support.cluster.releases import FIRST_RELEASE
 
 
 def run(*arguments):

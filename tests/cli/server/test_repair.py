@@ -17,7 +17,7 @@ from coord.store.datadir.open import LOG
 from coord.store.datadir.quarantine import Diagnosis, DirectoryDoctor
 from coord.store.engine.lmdb_kv import DATA_FILE
 from tests.cli.monitor.reports import status_of
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow
+from tests.support.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow
 
 NOBODY = "127.0.0.1:1"
 """Where no node listens."""

@@ -9,7 +9,7 @@ from click.testing import CliRunner, Result
 
 from coord.cli.common.output import moment
 from coord.cli.root import root
-from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow
+from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, grow
 
 
 def _restore(source: Path, target: Path, *flags: str) -> Result:

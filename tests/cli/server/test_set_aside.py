@@ -23,8 +23,15 @@ from coord.raft.types import EntryKind, LogSlice
 from coord.store.datadir import former_cluster
 from coord.store.datadir.lock import DirectoryLock
 from coord.store.log.raft_log import LogWrite
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, catch_up, grow, take
-from tests.store.subtree import subtree
+from tests.support.store.store_fixtures import (
+    CLUSTER,
+    DirectoryMachine,
+    bootstrapped,
+    catch_up,
+    grow,
+    take,
+)
+from tests.support.store.subtree import subtree
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from coord.cli.root import root
 from coord.model.errors import DirectoryInUseError
 from coord.store.datadir.lock import DirectoryLock, reading
 from coord.store.log.commit_floor import FLOOR_FILE
-from tests.compat.releases import FIRST_RELEASE
-from tests.migrate.files import node, snapshot
+from tests.support.cluster.releases import FIRST_RELEASE
+from tests.support.zookeeper.files import node, snapshot
 
 BACKUP = FIRST_RELEASE.directory / "backup.gz"
 

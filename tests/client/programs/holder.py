@@ -21,7 +21,7 @@ from pathlib import Path
 
 import coord_client as aio
 from coord_client import errors, sync
-from tests.polling import HANG_AFTER_S, until, wait_until
+from tests.support.polling import HANG_AFTER_S, until, wait_until
 
 HOSTS, PATH, RECIPE, WAY, ENDING, STOP_TIMEOUT = sys.argv[1:-1]
 JOURNAL = Path(sys.argv[-1])

@@ -6,7 +6,7 @@ import importlib
 import sys
 
 from coord_client import sync
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 for step in sys.argv[2:]:
     if step == "import":

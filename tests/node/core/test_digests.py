@@ -5,7 +5,7 @@ from __future__ import annotations
 from coord.node.core.digests import DigestSamples, Verdict
 from coord.node.peers.messages import DigestSample
 from coord.raft.types import Incarnation, Member, NodeId
-from tests.node.single import Moved, NoPeers
+from tests.support.node.single import Moved, NoPeers
 
 OWN, B, C = NodeId(1), NodeId(2), NodeId(3)
 VOTERS = [OWN, B, C]

@@ -7,7 +7,7 @@ from typing import Any
 from coord.model import commands
 from coord.node.core.features import FeatureLevels
 from coord.raft.types import Incarnation, Member, Membership, NodeId
-from tests.node.single import Moved, NoPeers
+from tests.support.node.single import Moved, NoPeers
 
 RAISE_TO_2 = [commands.level_barrier(2), commands.raise_feature_level(2)]
 

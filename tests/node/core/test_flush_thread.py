@@ -8,9 +8,9 @@ import pytest
 
 from coord.model.limits import MIB
 from coord.store.engine.lmdb_kv import LmdbEnvironment, LmdbWriteTxn
-from tests.node.single import Single, create, put
-from tests.node.stepping import MEGABYTE, iterate
-from tests.store.tree_fixtures import Log, flush_steps, make_lmdb
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import MEGABYTE, iterate
+from tests.support.store.tree_fixtures import Log, flush_steps, make_lmdb
 
 pytestmark = pytest.mark.uncompiled
 

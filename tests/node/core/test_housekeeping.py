@@ -12,7 +12,7 @@ from coord.model.acl import OPEN
 from coord.model.limits import TICK_MS
 from coord.node.core.housekeeping import REAP_BATCH, Housekeeping
 from coord.node.node import UPKEEP_MS
-from tests.node.single import Peer, Single, create
+from tests.support.node.single import Peer, Single, create
 
 CONTAINER = 4
 TTL = 5

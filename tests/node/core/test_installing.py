@@ -22,8 +22,8 @@ from coord.raft import (
     Term,
 )
 from coord.raft import messages as m
-from tests.node.single import Moved
-from tests.node.stepping import ONE_STEP
+from tests.support.node.single import Moved
+from tests.support.node.stepping import ONE_STEP
 
 pytestmark = pytest.mark.uncompiled  # its fakes stand in for compiled classes
 

@@ -12,7 +12,7 @@ from coord.node.core.leaders import (
     LeaderHistory,
 )
 from coord.raft.types import NO_NODE, NodeId, Term
-from tests.node.single import Hands, Single
+from tests.support.node.single import Hands, Single
 
 ME, OTHER, THIRD = NodeId(1), NodeId(2), NodeId(3)
 

@@ -10,8 +10,8 @@ import pytest
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.node.core.applier import APPLY_FAILURES_TO_END, APPLY_RETRY_MS
-from tests.node.core.failing_apply import LEAVE_MS, fails_with
-from tests.node.single import Peer, Single, create, put
+from tests.support.node.failing_apply import LEAVE_MS, fails_with
+from tests.support.node.single import Peer, Single, create, put
 
 GIVE_UP_MS = APPLY_FAILURES_TO_END * APPLY_RETRY_MS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.model.features import PINGS_LEVEL
-from tests.node.trio import Trio
+from tests.support.node.trio import Trio
 
 
 class Trickle:

@@ -6,7 +6,7 @@ from coord.model.features import PINGS_LEVEL
 from coord.model.meters import TEST_INTERVAL_MS
 from coord.node.peers.messages import Handover, Ping, Pong
 from coord.raft import MESSAGE_TYPES
-from tests.node.trio import Trio
+from tests.support.node.trio import Trio
 
 
 def test_an_idle_cluster_keeps_testing_every_link_and_disk_without_adding_to_the_log():

@@ -9,8 +9,8 @@ import pytest
 
 from coord.model import passwords
 from coord.node.gateway.auth.identity import digest_of
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.single import Single, create
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.single import Single, create
 
 
 @pytest.fixture

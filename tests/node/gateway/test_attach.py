@@ -10,8 +10,8 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import LimitError, NotReadyError, SessionExpiredError
 from coord.node.gateway.sessions import attach
-from tests.node.single import Peer, Single, create
-from tests.node.zookeeper import ZooPeer
+from tests.support.node.single import Peer, Single, create
+from tests.support.node.zookeeper import ZooPeer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

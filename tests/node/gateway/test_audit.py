@@ -12,9 +12,9 @@ from coord.model.operations import ADMIN
 from coord.node.gateway.auth.audit import Audit
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.server import NativeCodec
-from tests.node import zookeeper as zk
-from tests.node.audit import Records
-from tests.node.single import Single, create, get, put
+from tests.support.node import zookeeper as zk
+from tests.support.node.audit import Records
+from tests.support.node.single import Single, create, get, put
 
 PRIVATE = (Acl(31, "digest", digest_of("ann:hunter2")),)
 

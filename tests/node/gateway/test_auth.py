@@ -8,7 +8,7 @@ from coord.model import requests as rq
 from coord.model.acl import SUPER, Acl
 from coord.model.authorization import DELETED_LOOKUPS_MAX, visible_paths
 from coord.store.query.reader import TreeReader
-from tests.node.single import Single, create
+from tests.support.node.single import Single, create
 
 
 def test_few_directories_that_are_gone_are_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:

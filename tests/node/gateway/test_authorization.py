@@ -11,9 +11,9 @@ from coord.model.errors import NoAuthError, QuotaExceededError, TransactionError
 from coord.model.paths import QUOTA
 from coord.node.gateway.auth.identity import digest_of
 from coord.protocol.native.client import StreamPush
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, Single, create, get, put
-from tests.store.subtree import subtree
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.store.subtree import subtree
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
 LIMITS, STATS = f"{QUOTA}/app/zookeeper_limits", f"{QUOTA}/app/zookeeper_stats"

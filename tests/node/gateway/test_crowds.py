@@ -7,9 +7,16 @@ import pytest
 from coord.model import requests as rq
 from coord.model.limits import TICK_MS
 from coord.session.expiry import EXPIRIES_AT_ONCE
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.stepping import ONE_STEP, growth, iterate, open_sessions, until, use_up_slice
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.stepping import (
+    ONE_STEP,
+    growth,
+    iterate,
+    open_sessions,
+    until,
+    use_up_slice,
+)
 
 
 def _overdue_together(single, count):

@@ -18,9 +18,17 @@ from coord.protocol.native.client import StreamPush
 from coord.store.query.reader import TreeReader
 from coord.watch import matching, tables
 from coord.watch.tables import WATCH_BYTES, Usage, WatchTable
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.stepping import ONE_STEP, changes, fill, growth, iterate, large_values, until
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.stepping import (
+    ONE_STEP,
+    changes,
+    fill,
+    growth,
+    iterate,
+    large_values,
+    until,
+)
 
 pytestmark = pytest.mark.uncompiled
 PING = zk.Request(11, b"", -2)

@@ -20,7 +20,7 @@ from coord.model.errors import (
 )
 from coord.model.limits import CONNECTION_REQUESTS_MAX, WRITES_IN_FLIGHT_MAX
 from coord.protocol.native.client import NoticePush, OneShotPush, StreamPush
-from tests.node.single import Peer, Single, create, get, put
+from tests.support.node.single import Peer, Single, create, get, put
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from coord.node.view import history as pages
 from coord.protocol.native.long_replies import packed_in_steps
 from coord.protocol.native.server import NativeCodec
 from coord.store.query import history
-from tests.node.single import Single, create, put
-from tests.node.stepping import ONE_STEP, iterate
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import ONE_STEP, iterate
 
 
 @pytest.mark.uncompiled

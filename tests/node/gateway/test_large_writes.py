@@ -12,10 +12,10 @@ from coord.model.limits import VALUE_BYTES_MAX
 from coord.model.steps import to_end
 from coord.model.znode import Stat
 from coord.store.apply import long_commands
-from tests.node import zookeeper as zk
-from tests.node.single import Single, create, get
-from tests.node.stepping import ONE_STEP, flushed_sizes, growth, until, write
-from tests.node.zookeeper import CLOSE, VALUE, roomy_client
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Single, create, get
+from tests.support.node.stepping import ONE_STEP, flushed_sizes, growth, until, write
+from tests.support.node.zookeeper import CLOSE, VALUE, roomy_client
 
 pytestmark = pytest.mark.uncompiled
 

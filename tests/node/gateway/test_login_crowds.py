@@ -10,9 +10,9 @@ from coord.model.accounts import Accounts, Token, User, edit
 from coord.model.acl import READ
 from coord.model.authorization import role_allows
 from coord.model.errors import BadArgumentsError
-from tests.node.accounts import ANN, DENIED, FAILED, auth, change, logged_in, request
-from tests.node.single import Peer, get, put
-from tests.node.stepping import ONE_STEP, growth, iterate
+from tests.support.node.accounts import ANN, DENIED, FAILED, auth, change, logged_in, request
+from tests.support.node.single import Peer, get, put
+from tests.support.node.stepping import ONE_STEP, growth, iterate
 
 CROWD = 200
 WATCH = rq.Watch("/t/app", 2, True, None)

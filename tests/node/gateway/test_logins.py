@@ -21,10 +21,10 @@ from coord.node.gateway.auth import hashing, throttle
 from coord.node.gateway.auth.identity import digest_of
 from coord.node.gateway.auth.logins import LOGIN_MS_MAX
 from coord.protocol.zookeeper.sasl import password_hashes
-from tests.node import zookeeper as zk
-from tests.node.accounts import ANN, DENIED, FAILED, auth, change, logged_in, request
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.stepping import ONE_STEP, count_entries, growth, use_up_slice
+from tests.support.node import zookeeper as zk
+from tests.support.node.accounts import ANN, DENIED, FAILED, auth, change, logged_in, request
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.stepping import ONE_STEP, count_entries, growth, use_up_slice
 
 
 def attempt(world, credential, address="203.0.113.1:1"):

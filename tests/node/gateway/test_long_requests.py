@@ -29,10 +29,10 @@ from coord.protocol.zookeeper.server import ZooKeeperCodec
 from coord.raft.types import EntryKind
 from coord.store.apply import long_acls, long_commands, multi, state_machine
 from coord.store.tables import write_behind, znode_record
-from tests.node import zookeeper as zk
-from tests.node.audit import Records
-from tests.node.single import Single, create, get, put
-from tests.node.stepping import (
+from tests.support.node import zookeeper as zk
+from tests.support.node.audit import Records
+from tests.support.node.single import Single, create, get, put
+from tests.support.node.stepping import (
     INHERIT,
     MEGABYTE,
     ONE_STEP,
@@ -42,9 +42,9 @@ from tests.node.stepping import (
     growth,
     iterate,
 )
-from tests.node.zookeeper import VALUE, roomy_client
-from tests.protocol import jute
-from tests.store.tree_fixtures import Log, contents, make_memory, slices_of
+from tests.support.node.zookeeper import VALUE, roomy_client
+from tests.support.store.tree_fixtures import Log, contents, make_memory, slices_of
+from tests.support.zookeeper import jute
 
 pytestmark = pytest.mark.uncompiled
 ACL = (*(Acl(ALL, "digest", f"user-{n}:x") for n in range(8_000)), *OPEN)

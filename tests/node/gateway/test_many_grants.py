@@ -8,9 +8,9 @@ from coord.model import authorization
 from coord.model import requests as rq
 from coord.model.acl import READ
 from coord.store.query.reader import TreeReader
-from tests.node.accounts import change, logged_in
-from tests.node.single import Single, create
-from tests.node.stepping import ONE_STEP, growth, iterate, write
+from tests.support.node.accounts import change, logged_in
+from tests.support.node.single import Single, create
+from tests.support.node.stepping import ONE_STEP, growth, iterate, write
 
 pytestmark = pytest.mark.uncompiled
 

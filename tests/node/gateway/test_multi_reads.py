@@ -7,9 +7,9 @@ import pytest
 from coord.model import requests as rq
 from coord.model.acl import ALL, Acl
 from coord.store.query.reader import TreeReader
-from tests.node import zookeeper as zk
-from tests.node.single import Single, create, put
-from tests.node.stepping import ONE_STEP, growth, iterate
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import ONE_STEP, growth, iterate
 
 pytestmark = pytest.mark.uncompiled
 

@@ -10,10 +10,10 @@ from coord.model.errors import AuthFailedError, OverloadedError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Step, UnverifiedTokenError, ticket_id
 from coord.node.gateway.auth import throttle
-from tests.node import zookeeper as zk
-from tests.node.accounts import FAILED, change
-from tests.node.single import Peer, Single
-from tests.protocol import jute
+from tests.support.node import zookeeper as zk
+from tests.support.node.accounts import FAILED, change
+from tests.support.node.single import Peer, Single
+from tests.support.zookeeper import jute
 
 MANY = throttle.PER_SOURCE.burst + 10
 BUSY = OverloadedError.code

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coord.model import requests as rq
-from tests.node.single import Single, create
+from tests.support.node.single import Single, create
 
 
 def test_a_queued_reply_is_sent_without_a_flush():

@@ -1,14 +1,15 @@
-"""The state of a SASL exchange on a connection. Real clients are in tests/zookeeper_clients."""
+"""The state of a SASL exchange on a connection. Real clients are in
+tests/system/zookeeper_clients."""
 
 from __future__ import annotations
 
 from puresasl.client import SASLClient
 
 from coord.node.gateway.auth.audit import Audit
-from tests.node import zookeeper as zk
-from tests.node.audit import Records
-from tests.node.single import Single
-from tests.protocol import jute
+from tests.support.node import zookeeper as zk
+from tests.support.node.audit import Records
+from tests.support.node.single import Single
+from tests.support.zookeeper import jute
 
 
 def _token(data):

@@ -10,8 +10,8 @@ from coord.model.errors import NoAuthError
 from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.reads import short_listings
 from coord.store.query.reader import TreeReader
-from tests.node import zookeeper as zk
-from tests.node.single import Single, create
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Single, create
 
 LIST = rq.Children("/d", False, 1, "", 0, 0)
 

@@ -21,8 +21,8 @@ from coord.protocol.native.server import NativeCodec
 from coord.store.apply import retention
 from coord.store.apply.batch import STEP_OPERATIONS
 from coord.store.query import ephemerals, history
-from tests.node.single import Single, create, put
-from tests.node.stepping import ONE_STEP, growth, open_sessions, write
+from tests.support.node.single import Single, create, put
+from tests.support.node.stepping import ONE_STEP, growth, open_sessions, write
 
 pytestmark = pytest.mark.uncompiled
 

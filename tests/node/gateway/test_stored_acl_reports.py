@@ -14,8 +14,8 @@ from coord.model.steps import to_end
 from coord.model.znode import CreateMode
 from coord.node.core.lock_paths import IDLE_MS, LockPathSweeper
 from coord.node.view import history
-from tests.node.single import create, get
 from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
+from tests.support.node.single import create, get
 
 pytestmark = pytest.mark.uncompiled
 

@@ -10,9 +10,10 @@ from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, Acl
 from coord.model.errors import NoAuthError, NotEmptyError, TransactionError
 from coord.store.apply import multi
-from tests.node import zookeeper as zk
-from tests.node.single import Single, create, get, put
-from tests.node.stepping import (
+from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Single, create, get, put
+from tests.support.node.stepping import (
     INHERIT,
     ONE_STEP,
     changes,
@@ -22,8 +23,7 @@ from tests.node.stepping import (
     iterate,
     use_up_slice,
 )
-from tests.node.stored_acls import DENIED, ENTRIES, PATHS, World
-from tests.store.tree_fixtures import Log, make_memory
+from tests.support.store.tree_fixtures import Log, make_memory
 
 pytestmark = pytest.mark.uncompiled
 

@@ -14,8 +14,8 @@ from coord.protocol.native.client import OneShotPush, StreamPush
 from coord.store.query.history import JournalReader
 from coord.store.query.reader import TreeReader
 from coord.store.tables.journal_rows import ChangeRow, Row
-from tests.node.single import Peer, Single, create, put
-from tests.node.stepping import ONE_STEP
+from tests.support.node.single import Peer, Single, create, put
+from tests.support.node.stepping import ONE_STEP
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -15,9 +15,9 @@ from coord.store.query import history
 from coord.store.query.reader import TreeReader
 from coord.store.tables import write_behind
 from coord.store.tables.records import Records
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.stepping import (
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.stepping import (
     MEGABYTE,
     ONE_STEP,
     changes,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.model import requests as rq
-from tests.node.single import Single, create, get, put
+from tests.support.node.single import Single, create, get, put
 
 
 @pytest.fixture

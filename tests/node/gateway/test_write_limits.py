@@ -11,8 +11,8 @@ from coord.model import requests as rq
 from coord.model.acl import OPEN
 from coord.model.errors import BadArgumentsError, LimitError
 from coord.model.limits import ACL_ENTRIES_MAX, MIB, SESSION_TIMEOUT_MS_CEILING
-from tests.node.single import Peer, Single
-from tests.node.zookeeper import (
+from tests.support.node.single import Peer, Single
+from tests.support.node.zookeeper import (
     EPHEMERAL,
     Request,
     children,
@@ -26,7 +26,7 @@ from tests.node.zookeeper import (
     set_acl,
     zoo,
 )
-from tests.protocol import jute
+from tests.support.zookeeper import jute
 
 STEM = "dubbo%3A" * 60
 """480 bytes: names that start with it differ only after the part that their keys keep."""

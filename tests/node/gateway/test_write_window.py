@@ -7,9 +7,9 @@ import pytest
 from coord.model import requests as rq
 from coord.model.errors import NoSpaceError, OverloadedError
 from coord.model.limits import MIB
-from tests.node import zookeeper as zk
-from tests.node.single import Peer, Single, create, get, put
-from tests.node.stepping import MEGABYTE, ONE_STEP, iterate, open_sessions, until
+from tests.support.node import zookeeper as zk
+from tests.support.node.single import Peer, Single, create, get, put
+from tests.support.node.stepping import MEGABYTE, ONE_STEP, iterate, open_sessions, until
 
 LARGE_ACL = [(31, "digest", f"{n}:{'x' * 900}") for n in range(700)]
 MEDIUM = put("/a", bytes(20_000))

@@ -6,8 +6,8 @@ import pytest
 
 from coord.node.gateway.reads.pending_writes import WAIT_MS_MAX
 from coord.raft.messages import AppendAccepted, AppendEntries, Heartbeat
-from tests.node.trio import Trio
-from tests.node.zookeeper import (
+from tests.support.node.trio import Trio
+from tests.support.node.zookeeper import (
     CHANGED,
     CLOSE,
     EPHEMERAL,

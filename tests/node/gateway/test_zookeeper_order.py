@@ -14,10 +14,10 @@ from coord.model.errors import TooLargeError
 from coord.model.limits import CONNECTION_REQUESTS_MAX
 from coord.node.gateway.reads.listings import LISTING_BYTES_KEPT, LISTINGS_KEPT, Listings
 from coord.store.query.reader import TreeReader
-from tests.node.single import Single
-from tests.node.single import put as native_put
-from tests.node.stepping import ONE_STEP, iterate
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.single import put as native_put
+from tests.support.node.stepping import ONE_STEP, iterate
+from tests.support.node.zookeeper import (
     CHANGED,
     CHILDREN,
     PING,
@@ -43,7 +43,7 @@ from tests.node.zookeeper import (
     sync,
     zoo,
 )
-from tests.protocol import jute
+from tests.support.zookeeper import jute
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.node.single import Single
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.zookeeper import (
     PING,
     WHO_AM_I,
     Request,

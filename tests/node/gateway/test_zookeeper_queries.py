@@ -10,8 +10,8 @@ from typing import Final
 import pytest
 
 from coord.node.gateway.reads.long_reads import COUNTED_AT_ONCE
-from tests.node.single import Single
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.zookeeper import (
     EPHEMERAL,
     WHO_AM_I,
     Request,
@@ -32,7 +32,7 @@ from tests.node.zookeeper import (
     set_acl,
     zoo,
 )
-from tests.protocol.jute import OPEN, Reader
+from tests.support.zookeeper.jute import OPEN, Reader
 
 AUTH_XID: Final = -4
 

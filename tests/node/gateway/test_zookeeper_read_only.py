@@ -6,8 +6,8 @@ import pytest
 
 from coord.model import commands
 from coord.model.types import SessionId
-from tests.node.single import Single
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.zookeeper import (
     CLOSE,
     EPHEMERAL,
     PING,

@@ -10,11 +10,11 @@ from coord.model.acl import ALL, DIGEST_ALGORITHMS
 from coord.node.gateway.auth.audit import Audit, who
 from coord.node.gateway.auth.identity import prove
 from coord_client import digest_id
-from tests.node import zookeeper as zk
-from tests.node.accounts import ANN, DENIED, FAILED, REQUIRED
-from tests.node.audit import Records
-from tests.node.single import Peer, Single, create
-from tests.protocol import jute
+from tests.support.node import zookeeper as zk
+from tests.support.node.accounts import ANN, DENIED, FAILED, REQUIRED
+from tests.support.node.audit import Records
+from tests.support.node.single import Peer, Single, create
+from tests.support.zookeeper import jute
 
 NO_NODE = -101
 BOB = {

@@ -6,8 +6,8 @@ import msgpack
 import pytest
 
 from coord.model import commands
-from tests.node.single import Single
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.zookeeper import (
     CHANGED,
     CLOSE,
     DELETED,

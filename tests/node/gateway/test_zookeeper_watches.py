@@ -7,10 +7,10 @@ from typing import Final
 import pytest
 
 from coord.model.limits import PATH_BYTES_MAX
-from tests.node.single import Single
-from tests.node.single import get as native_get
-from tests.node.stepping import ONE_STEP
-from tests.node.zookeeper import (
+from tests.support.node.single import Single
+from tests.support.node.single import get as native_get
+from tests.support.node.stepping import ONE_STEP
+from tests.support.node.zookeeper import (
     CHANGED,
     CHILDREN,
     CREATED,

@@ -31,7 +31,7 @@ from coord.node.peers.transport import (
     split_address,
 )
 from coord.raft.types import Incarnation, Member, Membership, NodeId
-from tests.polling import until
+from tests.support.polling import until
 
 CLUSTER = b"c" * 16
 N1, N2 = NodeId(1), NodeId(2)

@@ -36,7 +36,7 @@ from coord.protocol.native.client import (
 )
 from coord.protocol.native.requests import decode_request
 from coord.protocol.native.server import Decoded, NativeCodec
-from tests.protocol.strategies import near_requests, others, packed_deep, usual_stack, writes
+from tests.support.native_strategies import near_requests, others, packed_deep, usual_stack, writes
 
 STAT = bytes(range(68))
 

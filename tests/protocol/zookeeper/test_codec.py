@@ -27,8 +27,8 @@ from coord.protocol.native.server import NativeCodec
 from coord.protocol.sniff import Front, sniff
 from coord.protocol.zookeeper.replies import HANDSHAKE
 from coord.protocol.zookeeper.server import Decoded, ZooKeeperCodec
-from tests.protocol import jute
-from tests.protocol.jute import Reader, buffer, flag, frame, i32, i64, text
+from tests.support.zookeeper import jute
+from tests.support.zookeeper.jute import Reader, buffer, flag, frame, i32, i64, text
 
 STAT = bytes(range(68))
 ZXID = 0x0102_0304

@@ -23,10 +23,10 @@ from coord.model.limits import NAME_BYTES_MAX, REQUEST_BYTES_MAX, TTL_MS_MAX
 from coord.protocol.zookeeper import server as zookeeper
 from coord.protocol.zookeeper.requests import decode
 from coord.protocol.zookeeper.server import ZooKeeperCodec
-from tests.protocol import jute
-from tests.protocol.jute import buffer, flag, i32, i64, text
-from tests.protocol.strategies import acls, creates, data, paths, versions
-from tests.protocol.zookeeper_requests import encoded
+from tests.support.native_strategies import acls, creates, data, paths, versions
+from tests.support.zookeeper import jute
+from tests.support.zookeeper.jute import buffer, flag, i32, i64, text
+from tests.support.zookeeper.zookeeper_requests import encoded
 
 LONG_NAME = "n" * (NAME_BYTES_MAX + 1)
 

@@ -8,7 +8,7 @@ from puresasl.client import SASLClient
 from coord.model.errors import AuthFailedError
 from coord.protocol.zookeeper import sasl
 from coord.protocol.zookeeper.server import ZooKeeperCodec
-from tests.protocol import jute
+from tests.support.zookeeper import jute
 
 NONCE = b"0123abcd"
 

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from coord.server.http.app import HttpServer
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 
 class House:

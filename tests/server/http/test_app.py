@@ -11,8 +11,8 @@ import pytest
 
 from coord.server.http import app
 from coord.server.http.common import guards, waiting
-from tests.node.single import Single
 from tests.server.http.conftest import House
+from tests.support.node.single import Single
 
 
 async def test_a_node_that_answers_is_alive(house: House) -> None:

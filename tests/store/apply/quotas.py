@@ -6,7 +6,7 @@ from coord.model.errors import (
     NodeExistsError,
 )
 from coord.model.paths import QUOTA
-from tests.store.tree_fixtures import Log
+from tests.support.store.tree_fixtures import Log
 
 
 def limit(log: Log, path: str, limits: bytes, stats: bytes = b"count=0,bytes=0") -> None:

@@ -11,7 +11,7 @@ from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.raft.types import EntryKind, Index, LogSlice, Term
-from tests.store.tree_fixtures import Log, contents, make_memory
+from tests.support.store.tree_fixtures import Log, contents, make_memory
 
 PATHS = ("/a", "/a/x", "/b", "/b/x")
 ACLS = [

@@ -38,8 +38,8 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import NEWEST_FORMAT, STATE, open_tables, seal
 from coord.store.tables.write_behind import STEP_RECORDS, BehindTable, WriteBehind
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import (
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import (
     FailingEnvironment,
     Log,
     check_structure,

@@ -14,7 +14,7 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.records import Records
 from coord.store.tables.schema import PathKeys, open_tables
 from coord.store.tables.znode_record import Node
-from tests.store.tree_fixtures import Log
+from tests.support.store.tree_fixtures import Log
 
 NUMBERED = requests.Create("/p/c-", b"", OPEN, int(CreateMode.PERSISTENT_SEQUENTIAL), 0)
 

@@ -9,7 +9,7 @@ from coord.model.acl import ALL, CREATE, OPEN, Acl
 from coord.model.requests import LOCK_WAITER, Check, Create, Delete, Guard, Multi, Set, SetAcl
 from coord.model.znode import CreateMode
 from tests.store.apply.quotas import limit, stats
-from tests.store.tree_fixtures import changes_of, check_structure, log
+from tests.support.store.tree_fixtures import changes_of, check_structure, log
 
 __all__ = ["log"]
 

@@ -18,7 +18,7 @@ from coord.store.engine.lmdb_kv import LmdbWriteTxn
 from coord.store.query import history
 from coord.store.tables import write_behind
 from coord.store.tables.schema import PathKeys, open_tables
-from tests.store.tree_fixtures import Log, check_structure, contents, make_lmdb, make_memory
+from tests.support.store.tree_fixtures import Log, check_structure, contents, make_lmdb, make_memory
 
 pytestmark = pytest.mark.uncompiled
 PATHS = [f"/{number}" for number in range(900)]

@@ -16,7 +16,7 @@ from coord.model.requests import Create, Delete, Multi
 from coord.store.apply.quotas import quota_of
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import PathKeys
-from tests.store.tree_fixtures import Log, make_memory
+from tests.support.store.tree_fixtures import Log, make_memory
 
 DEEP = "/a" * 50_000
 PATHS = st.lists(st.sampled_from([b"/a", b"/ab", b"/" + b"a" * 200]), min_size=1).map(b"".join)

@@ -9,7 +9,7 @@ from coord.model.errors import NoAuthError, NoNodeError, NotEmptyError
 from coord.model.paths import QUOTA
 from coord.model.requests import Compare, Create, Delete, SetAcl
 from coord.model.znode import CreateMode
-from tests.store.tree_fixtures import contents, log
+from tests.support.store.tree_fixtures import contents, log
 
 __all__ = ["log"]
 

@@ -11,7 +11,7 @@ from coord.model.acl import READ, READ_ONLY, SUPER, Acl
 from coord.model.errors import CorruptionError
 from coord.raft.types import EntryKind, Incarnation, Member, MemberRole, Membership, NodeId
 from coord.store.engine.memory_kv import MemoryEnvironment
-from tests.store.tree_fixtures import Log, changes_of, contents, log
+from tests.support.store.tree_fixtures import Log, changes_of, contents, log
 
 __all__ = ["log"]
 

@@ -27,8 +27,8 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.znode_record import path_of
 from tests.store.apply.quotas import limit, stats
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
 

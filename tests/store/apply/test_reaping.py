@@ -5,7 +5,7 @@ from __future__ import annotations
 from coord.model import commands
 from coord.model.errors import BadVersionError, NoNodeError
 from coord.model.znode import CreateMode
-from tests.store.tree_fixtures import Log, check_structure, log
+from tests.support.store.tree_fixtures import Log, check_structure, log
 
 __all__ = ["log"]
 

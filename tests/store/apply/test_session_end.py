@@ -9,7 +9,7 @@ from coord.model.paths import QUOTA
 from coord.model.requests import Create, Delete
 from coord.model.znode import CreateMode
 from coord.store.engine.memory_kv import MemoryEnvironment
-from tests.store.tree_fixtures import Log, check_structure, contents
+from tests.support.store.tree_fixtures import Log, check_structure, contents
 
 STATS = f"{QUOTA}/a/zookeeper_stats"
 PARENTS = ("", "/a", "/a/5-nested", "/container", "/ttl", STATS)

@@ -34,10 +34,10 @@ from coord.store.query.reader import TreeReader
 from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import listing_order
 from coord.store.tables.write_behind import WriteBehind
-from tests import strategies
+from tests.store import strategies
 from tests.store.apply.model import OPEN_ACL, StoreModel
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import (
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import (
     MAP_BYTES,
     Entry,
     FailingEnvironment,

@@ -12,8 +12,8 @@ from coord.model.znode import CreateMode, Stat
 from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables import schema
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import Log, changes_of, contents, log
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import Log, changes_of, contents, log
 
 __all__ = ["log"]
 

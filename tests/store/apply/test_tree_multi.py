@@ -25,7 +25,7 @@ from coord.model.requests import (
     SetAcl,
 )
 from coord.model.znode import CreateMode, Stat
-from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
+from tests.support.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
 

@@ -10,7 +10,7 @@ from coord.model.errors import SequenceGapError, SessionMovedError
 from coord.model.limits import COMMAND_BYTES_MAX, MIB
 from coord.model.requests import Create, Multi
 from coord.store.engine.memory_kv import MemoryEnvironment
-from tests.store.tree_fixtures import Log, contents
+from tests.support.store.tree_fixtures import Log, contents
 
 VALUE = bytes(range(256)) * (3 * MIB // 256)
 CREATE = Create("/a", VALUE, OPEN, 0, 0)

@@ -17,7 +17,7 @@ from coord.migrate.staging import staged
 from coord.model.errors import CorruptionError, StorageError
 from coord.store.datadir.open import open_member_store
 from coord.store.engine.lmdb_kv import open_image, open_reader
-from tests.store.store_fixtures import OPTIONS, DirectoryMachine, bootstrapped, grow
+from tests.support.store.store_fixtures import OPTIONS, DirectoryMachine, bootstrapped, grow
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit")
 

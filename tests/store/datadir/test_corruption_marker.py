@@ -13,7 +13,7 @@ from coord.store.datadir.check_process import CheckProcessError, check_in_child,
 from coord.store.datadir.corruption_marker import SUSPECT_FILE, CorruptionMarker
 from coord.store.datadir.open import LOG
 from coord.store.engine.lmdb_kv import DATA_FILE
-from tests.store.store_fixtures import DirectoryMachine, bootstrapped, catch_up, grow
+from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, catch_up, grow
 
 DIES = """
 import ctypes, sys

@@ -28,8 +28,8 @@ from coord.store.datadir.open import open_member_store
 from coord.store.log.log_records import FORMAT, CleanShutdownMarker
 from coord.store.log.raft_log import LogWrite
 from coord.store.store import MemberStore
-from tests.store.log_fixtures import MEMBERS, UNLIMITED, snapshot
-from tests.store.store_fixtures import (
+from tests.support.store.log_fixtures import MEMBERS, UNLIMITED, snapshot
+from tests.support.store.store_fixtures import (
     CLUSTER,
     OPTIONS,
     DirectoryMachine,

@@ -13,8 +13,8 @@ from coord.store.engine.lmdb_kv import DATA_FILE
 from coord.store.engine.lmdb_structure import structural_problems
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.write_behind import WriteBehind
-from tests.store.log_fixtures import MEMBERS, read_all
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, catch_up, entry
+from tests.support.store.log_fixtures import MEMBERS, read_all
+from tests.support.store.store_fixtures import CLUSTER, DirectoryMachine, catch_up, entry
 
 ROOT = Path(__file__).parents[3]
 

@@ -15,7 +15,7 @@ from coord.store.datadir.quarantine import DirectoryDoctor
 from coord.store.engine.lmdb_kv import DATA_FILE, open_environment
 from coord.store.log.log_records import FORMAT
 from coord.store.log.raft_log import LogWrite
-from tests.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow, take
+from tests.support.store.store_fixtures import CLUSTER, DirectoryMachine, bootstrapped, grow, take
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from coord.store.engine.lmdb_kv import DATA_FILE
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.raft_log import LogWrite
 from coord.store.tables.schema import open_tables
-from tests.store.store_fixtures import (
+from tests.support.store.store_fixtures import (
     CLUSTER,
     DirectoryMachine,
     bootstrapped,
@@ -37,8 +37,8 @@ from tests.store.store_fixtures import (
     take,
     write,
 )
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import Log
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import Log
 
 WALL_MS = 1_800_000_000_001
 

@@ -21,7 +21,7 @@ from coord.store.engine.lmdb_kv import DATA_FILE, create_environment, open_envir
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.log.redo_environment import open_log
 from coord.store.log.redo_records import BLOCK
-from tests.store.tree_fixtures import make_lmdb
+from tests.support.store.tree_fixtures import make_lmdb
 
 MAP_BYTES = 64 * 1024 * 1024
 PAGE = 4096

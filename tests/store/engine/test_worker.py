@@ -14,7 +14,7 @@ import pytest
 
 from coord.model.errors import CoordError, StorageError
 from coord.store.engine.worker import InlineWorker, ThreadWorker, Worker
-from tests.store.store_fixtures import DirectoryMachine, bootstrapped, grow, state_of
+from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, grow, state_of
 
 Call = Callable[[], None]
 

@@ -14,7 +14,7 @@ from coord.store.log.commit_floor import FLOOR_FILE, CommitFloor
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
 from coord.store.log.redo_file import REDO_FILE
-from tests.store.log_fixtures import MAP_BYTES, append, lmdb_log_env
+from tests.support.store.log_fixtures import MAP_BYTES, append, lmdb_log_env
 
 PAGE = 4096
 

@@ -17,7 +17,8 @@ from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import RedoEnvironment, open_log
-from tests.store.log_fixtures import (
+from tests.store.select_loop import SelectLoop
+from tests.support.store.log_fixtures import (
     MAP_BYTES,
     lmdb_log_env,
     make_slice,
@@ -26,7 +27,6 @@ from tests.store.log_fixtures import (
     redo_log_env,
     snapshot,
 )
-from tests.store.select_loop import SelectLoop
 
 
 class Bench:

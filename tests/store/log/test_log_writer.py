@@ -21,7 +21,7 @@ from coord.store.log.log_writer import ThreadLogWriter
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
 from tests.store.log_child import payload
-from tests.store.log_fixtures import (
+from tests.support.store.log_fixtures import (
     MAP_BYTES,
     lmdb_log_env,
     make_slice,
@@ -199,7 +199,7 @@ from pathlib import Path
 from coord.model.errors import StorageError
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
-from tests.store.log_fixtures import lmdb_log_env, make_slice
+from tests.support.store.log_fixtures import lmdb_log_env, make_slice
 log = RaftLog(lmdb_log_env(Path(sys.argv[1]), sync=True))
 resource.setrlimit(resource.RLIMIT_FSIZE, (400_000, 400_000))
 index = 0

@@ -32,7 +32,7 @@ from coord.store.log.log_records import (
 )
 from coord.store.log.raft_log import LogWrite, RaftLog
 from coord.store.log.redo_environment import open_log
-from tests.store.log_fixtures import (
+from tests.support.store.log_fixtures import (
     IDENTITY,
     MAP_BYTES,
     MEMBERS,

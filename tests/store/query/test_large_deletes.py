@@ -12,8 +12,8 @@ from coord.model.requests import Create, Delete
 from coord.store.query import history
 from coord.store.query.decoded_rows import BudgetedHistory, BudgetSpentError
 from coord.store.tables import journal_rows
-from tests.store.query import large_deletes
-from tests.store.query.large_deletes import PATHS, acl_of, delete_all, most_per_step, results_of
+from tests.support.store import large_deletes
+from tests.support.store.large_deletes import PATHS, acl_of, delete_all, most_per_step, results_of
 
 pytestmark = pytest.mark.uncompiled
 log = large_deletes.log

@@ -14,8 +14,8 @@ from coord.raft.types import EntryKind, Incarnation, Member, Membership, NodeId
 from coord.store.engine.kv import Environment
 from coord.store.query.reader import TreeReader
 from coord.store.tables.schema import PathKeys, open_tables
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import Log, make_lmdb, make_memory
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import Log, make_lmdb, make_memory
 
 
 @pytest.fixture(params=[make_lmdb, make_memory], ids=["lmdb", "memory"])

@@ -16,8 +16,8 @@ from coord.store.datadir.files import SNAPSHOTS, snapshot_path
 from coord.store.engine.worker import deliver, outcome_of
 from coord.store.log.log_records import CleanShutdownMarker
 from coord.store.store import MemberStore
-from tests.store.log_fixtures import MEMBERS, MORE_MEMBERS, read_all, snapshot
-from tests.store.store_fixtures import (
+from tests.support.store.log_fixtures import MEMBERS, MORE_MEMBERS, read_all, snapshot
+from tests.support.store.store_fixtures import (
     CLUSTER,
     DirectoryMachine,
     Machine,
@@ -149,7 +149,7 @@ def test_an_installation_ends_the_delay_after_a_failed_snapshot(tmp_path, monkey
         raise StorageError("cannot be checked")
 
     with monkeypatch.context() as patch:
-        patch.setattr("tests.store.store_fixtures.verify", fail)
+        patch.setattr("tests.support.store.store_fixtures.verify", fail)
         store.snapshots.take(lambda _outcome: None)
         settle(machine, store)
     assert store.snapshots.newest() is None

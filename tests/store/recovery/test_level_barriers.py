@@ -11,7 +11,7 @@ from coord.store.apply.batch import ApplyContext
 from coord.store.log.raft_log import LogWrite
 from coord.store.tables.schema import open_tables
 from coord.store.tables.state import load_state
-from tests.store.store_fixtures import SimMachine, bootstrapped, catch_up, grow, take
+from tests.support.store.store_fixtures import SimMachine, bootstrapped, catch_up, grow, take
 
 pytestmark = pytest.mark.parametrize("level", range(2, FEATURE_LEVEL + 1))
 

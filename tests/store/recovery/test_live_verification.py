@@ -11,7 +11,7 @@ import pytest
 
 from coord.model.errors import CorruptionError, StorageError
 from coord.store.datadir.verify_files import verify_environment
-from tests.store.store_fixtures import DirectoryMachine
+from tests.support.store.store_fixtures import DirectoryMachine
 
 GROW = """
 import lmdb, os, sys

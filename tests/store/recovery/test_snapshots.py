@@ -25,8 +25,8 @@ from coord.store.recovery.snapshot_store import RETRY_CHECKS
 from coord.store.store import MemberStore
 from coord.store.tables.schema import seal
 from coord.store.tables.tree_metadata import TreeMetadata
-from tests.store.log_fixtures import MEMBERS
-from tests.store.store_fixtures import (
+from tests.support.store.log_fixtures import MEMBERS
+from tests.support.store.store_fixtures import (
     CLUSTER,
     OPTIONS,
     POLICY,

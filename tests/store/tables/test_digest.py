@@ -16,7 +16,7 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import MASK, digest_of, mix64
 from coord.store.tables.schema import DIGESTED, Tables, open_tables, seal, unseal
 from coord.store.tables.write_behind import WriteBehind
-from tests.store.tree_fixtures import Log, contents, log, slices_of
+from tests.support.store.tree_fixtures import Log, contents, log, slices_of
 
 __all__ = ["log"]
 

@@ -10,7 +10,7 @@ import pytest
 from coord.model import commands
 from coord.store.tables.ended_sessions import PackedResults, decode_ended
 from tests.store.tables.numbered_writes import numbered
-from tests.store.tree_fixtures import Log, log
+from tests.support.store.tree_fixtures import Log, log
 
 __all__ = ["log"]
 

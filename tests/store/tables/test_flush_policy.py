@@ -10,8 +10,8 @@ from coord.model.requests import Create, Delete, Set
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables import write_behind
 from coord.store.tables.write_behind import WriteBehind
-from tests.node.single import Single, create, put
-from tests.store.tree_fixtures import Log
+from tests.support.node.single import Single, create, put
+from tests.support.store.tree_fixtures import Log
 
 
 def commit(env, key, record):

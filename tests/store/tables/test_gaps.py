@@ -13,8 +13,8 @@ from coord.store.engine.lmdb_kv import LmdbReadTxn
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query import counts
 from coord.store.tables import write_behind
-from tests.store.subtree import subtree
-from tests.store.tree_fixtures import Log, make_lmdb
+from tests.support.store.subtree import subtree
+from tests.support.store.tree_fixtures import Log, make_lmdb
 
 pytestmark = pytest.mark.uncompiled
 KEYS = [b"%02d" % number for number in range(40)]

@@ -14,7 +14,7 @@ from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.query.history import SKIPPED_MAX, history_of, page_start
 from coord.store.tables.journal_rows import ROW, Row, block_end, block_of, rows_of
-from tests.store.tree_fixtures import Log, changes_of, check_structure, contents, log
+from tests.support.store.tree_fixtures import Log, changes_of, check_structure, contents, log
 
 __all__ = ["log"]
 

@@ -24,7 +24,7 @@ from coord.store.apply.applied import ApplyLimits
 from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.sessions import ATTACHES_KEPT, SessionRow
 from tests.store.tables.numbered_writes import numbered
-from tests.store.tree_fixtures import Log, check_structure, contents, log, slices_of
+from tests.support.store.tree_fixtures import Log, check_structure, contents, log, slices_of
 
 __all__ = ["log"]
 

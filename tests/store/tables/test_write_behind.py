@@ -18,7 +18,7 @@ from coord.store.tables import write_behind
 from coord.store.tables.records import Records
 from coord.store.tables.schema import NO_CRC, unseal
 from coord.store.tables.write_behind import BehindTable, WriteBehind
-from tests.store.tree_fixtures import FailingEnvironment
+from tests.support.store.tree_fixtures import FailingEnvironment
 
 KEYS = st.sampled_from([b"a", b"ab", b"b", b"c", b"d"])
 STEPS = st.lists(

@@ -14,8 +14,8 @@ import pytest
 
 from coord.server.http.app import HttpServer
 from coord.server.listener import ClientListener
-from tests.node.single import Single
-from tests.node.stepping import iterate
+from tests.support.node.single import Single
+from tests.support.node.stepping import iterate
 
 ANN = {"Authorization": "Basic " + base64.b64encode(b"ann:secret").decode()}
 BOB = {"Authorization": "Basic " + base64.b64encode(b"bob:hidden").decode()}

@@ -7,8 +7,8 @@ import pytest
 from coord.model.features import FEATURE_LEVEL
 from coord.node.gateway.auth.identity import digest_of
 from coord.server.http.common.trust import Trust
-from tests.node.accounts import change, logged_in
 from tests.server.http.api.conftest import ANN, BOB, ROOT
+from tests.support.node.accounts import change, logged_in
 
 ALL = ["read", "write", "create", "delete", "admin"]
 

@@ -13,9 +13,9 @@ from coord.node.gateway.auth.identity import digest_of
 from coord.server.http.api import export, export_file, revert
 from coord.server.http.context.calls import BODY_BYTES_MAX
 from coord.server.http.context.services import EXPORTS_MAX
-from tests.node.accounts import logged_in
-from tests.node.single import create, put
 from tests.server.http.api.conftest import ANN, BOB
+from tests.support.node.accounts import logged_in
+from tests.support.node.single import create, put
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
 JSON = {"Content-Type": "application/json"}

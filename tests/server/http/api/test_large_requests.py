@@ -30,9 +30,9 @@ from coord.server.http.context.answers import JSON
 from coord.server.http.context.calls import BODY_BYTES_MAX, Call
 from coord.server.http.context.services import LARGE_BODIES_MAX
 from coord.store.query import history
-from tests.node.single import create, get, put
-from tests.polling import until
 from tests.server.http.api.conftest import ROOT
+from tests.support.node.single import create, get, put
+from tests.support.polling import until
 
 
 def _multi(peer, operations):

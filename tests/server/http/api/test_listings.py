@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from coord.model import requests as rq
-from tests.node.single import Peer
 from tests.server.http.api.conftest import ANN, ROOT, Api
+from tests.support.node.single import Peer
 
 PRIVATE = [{"permissions": ["read"], "scheme": "auth", "id": ""}]
 

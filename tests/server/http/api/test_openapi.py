@@ -33,7 +33,7 @@ from coord.server.http.api.routes import ENDPOINTS
 from coord.server.http.app import HttpServer
 from coord.server.http.common import waiting
 from coord.server.http.common.params import SESSION, handle_of
-from tests.node.single import Single
+from tests.support.node.single import Single
 
 EXAMPLES: Final = int(os.environ.get("COORD_HTTP_API_EXAMPLES", "2"))
 ENDLESS: Final = "/v1/watch/{path}"

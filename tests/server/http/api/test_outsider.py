@@ -32,14 +32,14 @@ from coord.server.http.api import recipes, writes
 from coord.server.http.api.routes import ENDPOINTS
 from coord.server.words.collect import Collector
 from coord.server.words.responder import WordResponder
-from tests.node import zookeeper as zk
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.single import Peer, Single, create, put
-from tests.protocol import jute
-from tests.protocol.jute import flag, i32, i64, text, texts
 from tests.server.http.api.conftest import ANN, BOB
 from tests.server.office import SETTINGS
-from tests.store.subtree import subtree
+from tests.support.node import zookeeper as zk
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.single import Peer, Single, create, put
+from tests.support.store.subtree import subtree
+from tests.support.zookeeper import jute
+from tests.support.zookeeper.jute import flag, i32, i64, text, texts
 
 DIGEST = digest_of("ann:secret")
 PRIVATE = (Acl(ALL, "digest", DIGEST),)

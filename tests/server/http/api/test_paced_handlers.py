@@ -14,7 +14,7 @@ from coord.model.znode import CreateMode
 from coord.node.access import NodeAccess
 from coord.server.http.api import sessions
 from coord.server.http.context.calls import Call
-from tests.node.single import create
+from tests.support.node.single import create
 
 
 def _steps(monkeypatch, pause, measured, size):

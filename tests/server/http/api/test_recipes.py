@@ -10,8 +10,8 @@ from coord.model import requests as rq
 from coord.model.errors import OperationTimeoutError
 from coord.model.types import ReadLevel
 from coord.server.http.backend import local_client, lock_queue
-from tests.polling import until
 from tests.server.http.api.conftest import Api
+from tests.support.polling import until
 
 LOCK = "/v1/locks/locks/report"
 

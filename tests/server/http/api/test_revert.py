@@ -18,11 +18,11 @@ from coord.node.view import subtree_history
 from coord.revert import writes
 from coord.server.http.api import revert
 from coord.server.http.backend.local_client import Caller
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.audit import Records
-from tests.node.single import create, put
-from tests.polling import until
 from tests.server.http.api.conftest import ANN, BOB
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.audit import Records
+from tests.support.node.single import create, put
+from tests.support.polling import until
 
 PRIVATE = (Acl(ALL, "digest", digest_of("ann:secret")),)
 PATHS = ("/app", "/app/a", "/app/b", "/app/b/c")

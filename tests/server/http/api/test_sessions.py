@@ -11,9 +11,9 @@ from coord.model.limits import EPHEMERALS_LISTED_MAX
 from coord.model.znode import CreateMode
 from coord.node.core.leaders import SILENCE, Leadership
 from coord.server.http.backend import local_client
-from tests.node.single import create
-from tests.polling import until
 from tests.server.http.api.conftest import ANN, BOB, Api
+from tests.support.node.single import create
+from tests.support.polling import until
 
 
 async def test_a_lease_owns_what_it_makes_until_it_ends(api: Api) -> None:

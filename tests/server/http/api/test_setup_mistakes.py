@@ -1,7 +1,7 @@
 """Each set-up mistake gets the same diagnosis from status, doctor, member list, the log and the UI.
 
 The statuses are those of three in-process servers, whose transports report the given faults.
-``tests/integration/test_diagnosis.py`` makes some of these mistakes with real processes.
+``tests/system/integration/test_diagnosis.py`` makes some of these mistakes with real processes.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault, NodeView
 from coord.node.access import NodeAccess
 from coord.raft.types import Member, MemberRole
 from coord.server.http.monitoring.health import readiness
-from tests.node.single import create
-from tests.node.trio import Trio
+from tests.support.node.single import create
+from tests.support.node.trio import Trio
 
 TO_THIRD = (("leader", "third"), ("second", "third"))
 FROM_THIRD = (("third", "leader"), ("third", "second"))

@@ -12,8 +12,8 @@ from coord.model.acl import ALL, OPEN, Acl
 from coord.model.recipes import MARKS
 from coord.node.access import NodeAccess
 from coord.server.http.ui.feed import Feed, Listener
-from tests.node.single import create, put
 from tests.server.http.ui.feed_page import Page
+from tests.support.node.single import create, put
 
 pytestmark = [
     pytest.mark.uncompiled,

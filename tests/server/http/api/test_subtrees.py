@@ -8,8 +8,8 @@ import pytest
 
 from coord.model import requests as rq
 from coord.node.view import usage
-from tests.node.single import create
-from tests.node.stepping import write
+from tests.support.node.single import create
+from tests.support.node.stepping import write
 
 
 async def test_values_are_searched_on_request(api):

@@ -7,9 +7,9 @@ import pytest
 
 from coord.model.passwords import token_id
 from coord.node.gateway.auth import throttle
-from tests.node.accounts import REQUIRED, change, logged_in
-from tests.node.single import create
 from tests.server.http.api.conftest import ANN
+from tests.support.node.accounts import REQUIRED, change, logged_in
+from tests.support.node.single import create
 
 pytestmark = pytest.mark.parametrize("api", [REQUIRED], indirect=True)
 

@@ -21,8 +21,8 @@ from coord.server.http.api.watch import Feed
 from coord.server.http.backend import watch_feed
 from coord.server.http.common import waiting
 from coord.watch import notify
-from tests.polling import until
 from tests.server.http.api.conftest import ANN, Api
+from tests.support.polling import until
 
 
 class Message(NamedTuple):

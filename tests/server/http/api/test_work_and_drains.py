@@ -14,8 +14,8 @@ from coord.server.http.api import queues, recipes
 from coord.server.http.backend.lock_queue import CallerChannel
 from coord_client import Acl, CreateMode, ReadWriteLock, Semaphore, WorkQueue, connect, digest_id
 from coord_client.discovery import Service, ServiceView, drain, undrain
-from tests.node.single import create
 from tests.server.http.api.conftest import ANN, BOB
+from tests.support.node.single import create
 
 ANNS = (Acl(ALL, "digest", digest_id("ann", "secret")),)
 READABLE = (*ANNS, Acl(READ, "world", "anyone"))

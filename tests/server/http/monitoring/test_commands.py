@@ -10,9 +10,9 @@ import aiohttp
 
 from coord.server.http.app import HttpServer
 from coord.server.http.monitoring.plaintext import require_tls
-from tests.node.single import create
 from tests.server.http.conftest import running
 from tests.server.office import VERSION, Office
+from tests.support.node.single import create
 
 NAMES = {
     "ruok": "ruok", "isro": "is_read_only", "lead": "leader",

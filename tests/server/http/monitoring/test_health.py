@@ -13,8 +13,8 @@ from coord.node.access import NodeAccess
 from coord.node.core.applier import APPLY_RETRY_MS
 from coord.raft.types import NO_NODE, MemberRole, Membership
 from coord.server.http.monitoring.health import readiness
-from tests.node.core.failing_apply import LEAVE_MS, fails_with
-from tests.node.single import Single, create
+from tests.support.node.failing_apply import LEAVE_MS, fails_with
+from tests.support.node.single import Single, create
 
 
 def not_ok(single: Single) -> dict[str, str]:

@@ -15,9 +15,9 @@ from coord.node.access import NodeAccess
 from coord.node.gateway.auth.audit import Audit
 from coord.server.audit_file import AuditFile
 from coord.server.http.monitoring.metrics import METRICS, make_exposition
-from tests.node.single import Single, create
 from tests.server.http.conftest import House
-from tests.tls.pki import Pki, configured, crl
+from tests.support.node.single import Single, create
+from tests.support.tls.pki import Pki, configured, crl
 
 ROOT = Path(__file__).parents[4]
 DOCS = ROOT / "docs" / "reference" / "metrics.md"

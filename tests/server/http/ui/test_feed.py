@@ -20,10 +20,10 @@ from coord.node.view.changes import gather
 from coord.server.http.ui import feed as feeds
 from coord.server.http.ui import feed_stream
 from coord.server.http.ui.feed import Feed, Listener, Token
-from tests.node.single import Peer, Single, create
-from tests.polling import until
 from tests.server.http.conftest import House
 from tests.server.http.ui.feed_page import Page, messages_of
+from tests.support.node.single import Peer, Single, create
+from tests.support.polling import until
 
 MINE = ("digest", "ann:hash")
 

@@ -10,7 +10,7 @@ import pytest
 
 from coord_client.sync import SyncClient, connect
 from tests.conftest import CHROMIUM
-from tests.integration.processes import HOST, Cluster, free_port
+from tests.support.cluster.processes import HOST, Cluster, free_port
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, BrowserContext, Page

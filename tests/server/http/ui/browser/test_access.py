@@ -9,8 +9,8 @@ import pytest
 from coord.model.acl import ADMIN, ALL, OPEN, READ, Acl
 from coord_client import digest_id
 from coord_client.sync import connect
-from tests.polling import wait_until
 from tests.server.http.ui.browser.conftest import PATIENCE_MS, PageCluster
+from tests.support.polling import wait_until
 
 
 @pytest.fixture(scope="module")

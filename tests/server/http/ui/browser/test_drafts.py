@@ -5,9 +5,9 @@ from __future__ import annotations
 from contextlib import closing
 
 from coord.node.gateway.auth.identity import digest_of
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.server.http.ui.browser.signing_in import sign_in
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 
 def press(within, name):

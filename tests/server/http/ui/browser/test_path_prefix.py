@@ -11,11 +11,11 @@ from urllib.parse import quote
 import pytest
 
 from coord.tls.authority import Identity
-from tests.integration.processes import HOST, free_port
-from tests.polling import wait_until
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
 from tests.server.http.ui.browser.signing_in import sign_in
-from tests.tls.other_ca import Party
+from tests.support.cluster.processes import HOST, free_port
+from tests.support.polling import wait_until
+from tests.support.tls.other_ca import Party
 
 pytestmark = pytest.mark.needs("nginx")
 

@@ -13,9 +13,9 @@ from coord.model.recipes import MARKS
 from coord.node.gateway.auth.identity import digest_of
 from coord_client import Acl
 from coord_client.sync import connect
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
-from tests.polling import wait_until
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
+from tests.support.polling import wait_until
 
 GRANTS = {"operator": {"/app": "write"}, "viewer": {"/app": "read"}}
 

@@ -11,8 +11,8 @@ from kazoo.client import KazooClient
 
 from coord.node.gateway.auth.identity import digest_of
 from coord_client.sync import connect
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 CONFIG = {"": b"", "/db": b"host=prod", "/db/pool": b'{"size": 8}', "/<b>flags": b"\xff\x00"}
 

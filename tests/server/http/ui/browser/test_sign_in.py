@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from coord.node.gateway.auth.identity import digest_of
 from coord_client.sync import connect
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 
 def test_a_user_sees_its_part_of_the_tree_until_it_is_deleted(chromium, tmp_path):

@@ -9,8 +9,8 @@ import pytest
 from coord.model.acl import ALL, Acl
 from coord.node.gateway.auth.identity import digest_of
 from coord_client.sync import connect
-from tests.integration.processes import HOST, ServedNode, free_port, initial_members
 from tests.server.http.ui.browser.conftest import PATIENCE_MS
+from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
 
 MARKUP = "<img src=x onerror=alert(1)>"
 MANY = 250

@@ -13,8 +13,8 @@ from coord.app.leaders_file import LEADERS_FILE
 from coord_client import CreateMode
 from coord_client.discovery import Instance, drain
 from coord_client.sync import SyncClient, connect
-from tests.polling import wait_until
 from tests.server.http.ui.browser.signing_in import sign_in
+from tests.support.polling import wait_until
 
 if TYPE_CHECKING:
     from playwright.sync_api import Locator, Page

@@ -1,0 +1,92 @@
+"""The generated parts of the reference are current, and a git host can show them."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from coord.cli.data import txn_syntax
+from coord.model.errors import BadArgumentsError
+from coord_client import CreateMode, connect
+from docs.generate import markdown
+from docs.generate.pages import REFERENCE, outdated, regenerate
+from tests.support.snippets import section
+
+
+def displayed(name):
+    """A page without its Sphinx directives."""
+    text = (REFERENCE / name).read_text(encoding="utf-8")
+    return re.sub(r"^```\{.*?^```$", "", text, flags=re.MULTILINE | re.DOTALL)
+
+
+def test_the_pages_are_current():
+    pages = [page.relative_to(REFERENCE).as_posix() for page in outdated()]
+
+    assert not pages, "these pages are out of date; run: .venv/bin/python -m docs.generate"
+
+
+def test_the_text_does_not_depend_on_the_environment():
+    script = "from docs.generate.pages import outdated; print(ascii(sorted(outdated().items())))"
+    unusual = {"COLUMNS": "40", "LC_ALL": "C", "PYTHONUTF8": "0", "COORD_HOSTS": "other:1"}
+    unusual |= {"COORD_LOCAL_SOCKET": "other.sock", "HOME": "/other", "PYTHONHASHSEED": "7"}
+
+    printed = subprocess.check_output(
+        [sys.executable, "-c", script], cwd=REFERENCE.parents[1], env=os.environ | unusual
+    )
+
+    assert printed.decode().strip() == ascii(sorted(outdated().items()))
+
+
+def test_regenerating_restores_the_commands_and_keeps_what_is_written_by_hand():
+    current = regenerate(displayed("commands/znodes.md"))
+    current = current.replace("## coord get\n", "## coord get\n\nSee also this.\n")
+    stale = current.replace("`--ephemeral`", "`--old`").replace("## coord sync\n", "## coord old\n")
+
+    assert stale != current
+    assert regenerate(stale) == current
+
+
+def test_create_modes_and_the_arguments_of_connect_have_a_row_each():
+    for page, names in (
+        ("python/znodes.md", CreateMode.__members__),
+        ("python/connect.md", inspect.signature(connect).parameters),
+    ):
+        assert set(names) <= set(re.findall(r"(?m)^\| `(\w+)` \|.* \w.* \|$", displayed(page)))
+
+
+def test_the_syntax_of_transactions_is_shown():
+    text = section(REFERENCE / "commands/znodes.md", "coord txn")
+    with pytest.raises(BadArgumentsError, match="must be one of") as refusal:
+        txn_syntax.parse_line("unknown")
+
+    for operation in str(refusal.value).partition("must be one of ")[2].split(", "):
+        assert re.search(rf"(?m)^{operation} .*PATH", text), operation
+    assert set(re.findall(r"\w+|[!=<>]+", text)) >= txn_syntax.NUMBER_FIELDS | txn_syntax.RELATIONS
+
+
+def test_each_page_of_directives_links_to_the_docstrings():
+    pages = [it for it in REFERENCE.rglob("*.md") if "{eval-rst}" in it.read_text(encoding="utf-8")]
+
+    assert pages
+    assert not [page.name for page in pages if ".py)" not in displayed(page)]
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("Set  --ttl or\nCOORD_TLS_*.", "Set `--ttl` or `COORD_TLS_*`."),
+        ("a <b> *c* _d_ e_f $G ~h", r"a \<b> \*c\* \_d_ e_f \$G \~h"),
+        ("- reads `a*b` [c](d)", r"\- reads `a*b` [c\](d)"),
+    ],
+)
+def test_help_is_not_taken_for_markup(text, expected):
+    assert markdown.inline(text) == expected
+
+
+def test_a_pipe_does_not_end_a_cell():
+    assert markdown.table(["a"], [["`[b|c]`"]]) == "| a |\n|---|\n| `[b\\|c]` |"

@@ -1,1 +1,0 @@
-"""Harnesses that several suites share."""

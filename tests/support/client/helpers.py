@@ -1,0 +1,79 @@
+"""Clients of a ``MemoryCluster``."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from coord.model.features import LOCK_WAITER_LEVEL
+from coord.store.apply.applied import ApplyLimits
+from coord_client import Client
+from coord_client.settings import SessionSettings
+from coord_client.work import STOP_TIMEOUT_S
+from tests.support.client.memory_cluster import MemoryCluster
+from tests.support.client.virtual import now_ms
+
+LOCK_LEVELS = (2, 4)
+"""At level 2 a waiter takes the lock with a transaction. From level 3 the release grants it."""
+on_both_lock_paths = pytest.mark.parametrize("feature_level", LOCK_LEVELS)
+
+
+def client_of(
+    cluster: MemoryCluster,
+    *,
+    chroot: str = "",
+    takeover_ms: int = 0,
+    stop_timeout_s: float = STOP_TIMEOUT_S,
+    **settings: Any,
+) -> Client:
+    """A client of ``cluster`` whose clock is virtual and whose dice are loaded."""
+    return Client(
+        cluster.connect_string + chroot,
+        SessionSettings(**settings),
+        dial=cluster.dial,
+        clock_ms=now_ms,
+        spread=lambda: 0.0,
+        takeover_ms=takeover_ms,
+        stop_timeout_s=stop_timeout_s,
+    )
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Let the loop turn until ``condition`` holds; virtual time may pass."""
+    for _ in range(100_000):
+        if condition():
+            return
+        await asyncio.sleep(0.001)
+    raise AssertionError("the condition never came to hold")
+
+
+async def settle() -> None:
+    """Let everything that is ready happen."""
+    for _ in range(50):
+        await asyncio.sleep(0)
+
+
+def between_transactions(cluster: MemoryCluster, action: Callable[[], None]) -> None:
+    """Run ``action`` between the next two transactions."""
+    cluster.before_multi = lambda: setattr(cluster, "before_multi", action)
+
+
+def before_grant(cluster: MemoryCluster, action: Callable[[], None]) -> None:
+    """Run ``action`` just before a lock passes to its waiter. A release must come next."""
+    if cluster.server.store.machine.feature_level >= LOCK_WAITER_LEVEL:
+        cluster.before_multi = action
+    else:
+        between_transactions(cluster, action)
+
+
+def forgetful_cluster() -> MemoryCluster:
+    """A cluster whose ``compact`` forgets the ended sessions, as if ten minutes had passed."""
+    return MemoryCluster(limits=ApplyLimits(results_after_end_ms=0))
+
+
+WRONG_WITH = TypeError if sys.version_info >= (3, 14) else AttributeError
+"""What the wrong kind of ``with`` raises. Later versions of Python give their own advice."""

@@ -1,0 +1,82 @@
+"""What tests do to a real cluster: connect, change its members, compare them and restore it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from coord.model.errors import MembershipError
+from coord_client import Client, connect
+from tests.support.cluster.processes import Cluster
+
+PATIENCE_S = 20.0
+
+
+def to(cluster: Cluster, *nodes: int) -> Client:
+    """A client of some of the nodes (all unless told)."""
+    chosen = [cluster[n] for n in nodes] if nodes else cluster.nodes.values()
+    return connect(",".join(node.client for node in chosen), request_timeout_s=PATIENCE_S)
+
+
+async def digests(cluster: Cluster) -> set[tuple[int, str]]:
+    """(revision, digest) of every node."""
+    found = set()
+    for node in cluster.nodes.values():
+        async with connect(node.client, session=False) as client:
+            digest = await client.admin.digest()
+            found.add((digest.revision, digest.digest))
+    return found
+
+
+async def same_state(cluster: Cluster) -> None:
+    """Wait until all nodes stand at one revision; then they must hold the same."""
+    deadline_s = time.monotonic() + PATIENCE_S
+    while True:
+        found = await digests(cluster)
+        if len({revision for revision, _ in found}) == 1:
+            assert len(found) == 1, f"nodes differ at one revision: {found}"
+            return
+        assert time.monotonic() < deadline_s, f"nodes do not come to one revision: {found}"
+
+
+async def changed(client: Client, action: str, node: int) -> None:
+    """Change the membership; the leader refuses until it has heard of the node, or as long as
+    the node lags."""
+    deadline_s = time.monotonic() + PATIENCE_S
+    refusal = ""
+    while time.monotonic() < deadline_s:
+        try:
+            await client.admin.change_member(action, node)
+        except MembershipError as error:
+            refusal = str(error)
+            await client.sync("/")
+        else:
+            return
+    pytest.fail(f"cannot {action} node {node}: {refusal}")
+
+
+async def voters_are(client: Client, wanted: set[int]) -> None:
+    """Wait until the membership is simple and has exactly these voters, none of them waiting."""
+    deadline_s = time.monotonic() + PATIENCE_S
+    while True:
+        members = await client.admin.members()
+        voters = {member["id"] for member in members.members if member["role"] == "voter"}
+        if voters == wanted and not members.is_joint and not members.waiting:
+            return
+        assert time.monotonic() < deadline_s, f"the membership stays {members}"
+        await client.sync("/")
+
+
+def restore_backup(source: Path, directory: Path) -> int:
+    """By the command; the revision after which the new cluster goes on."""
+    command = ["restore", str(source), "--dir", str(directory), "--session-wait", "0", "--json"]
+    done = subprocess.run(
+        [sys.executable, "-m", "coord", *command], check=True, capture_output=True, text=True
+    )
+    revision: int = json.loads(done.stdout)["revision"]
+    return revision

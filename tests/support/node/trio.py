@@ -1,0 +1,155 @@
+"""Three real nodes with one hand-moved clock, and links that deliver everything at once."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+from coord.model.features import FEATURE_LEVEL
+from coord.node.no_host import NoHost
+from coord.node.node import Node
+from coord.node.peers.hello import PROCESS_BYTES, Hello
+from coord.node.settings import NodeSettings
+from coord.raft import Member, Membership, NodeId, RaftConfig
+from coord.store.memory_store import SimDisk, open_memory_store
+from coord.store.store import StoreOptions
+from tests.support.node.single import Hands, Peer
+
+CLUSTER = b"c" * 16
+
+
+class Server(NoHost):
+    """One of the three. It is its node's transport, log writer and host, and takes clients."""
+
+    def __init__(self, trio, number):
+        self.id = NodeId(number)
+        self.noise = random.Random(number)
+        self.disk = SimDisk()
+        self.store = open_memory_store(self.disk, StoreOptions(self.id, self.noise.randbytes))
+        self.run = trio.run
+        self.drops = ()
+        """The types of messages that it fails to send."""
+        self._trio = trio
+
+    def boot(self, membership, settings):
+        """Build and start the node."""
+        hands, store = self._trio.hands, self.store
+        store.bootstrap(CLUSTER, membership)
+        store.attach(hands.call_soon, self)
+        config = RaftConfig(self.id, store.incarnation)
+        self.node = Node(
+            NodeSettings(config, feature_level=FEATURE_LEVEL, **settings),
+            store,
+            hands,
+            hands,
+            self,
+            self,
+            self.noise.randbytes,
+            self.noise.randrange,
+            self._trio.failures.append,
+            host=self,
+        )
+        self.node.start()
+
+    def hello(self):
+        """What it tells a peer when their link comes up."""
+        process = bytes(PROCESS_BYTES)
+        more = {"cluster_id": CLUSTER, "empty": False, "feature_level": FEATURE_LEVEL}
+        return Hello(self.id, self.store.incarnation, process, **more).as_dict()
+
+    def client(self, timeout_ms=10_000):
+        """A connected client with a session."""
+        peer = Peer(self)
+        peer.handshake = peer.connect(timeout_ms=timeout_ms)
+        assert peer.handshake.code == 0
+        return peer
+
+    def stop_applying(self):
+        """Keep replicating, but apply nothing, as during a long command."""
+        self.node.driver.applier.suspend()
+
+    def resume_applying(self):
+        """Apply the backlog."""
+        self.node.driver.applier.resume()
+        self.run()
+
+    received_bytes = 0
+
+    def start(self, handler):
+        self.handler = handler
+
+    def set_members(self, _membership):
+        pass
+
+    def set_feature_level(self, _level):
+        pass
+
+    def reset(self, _peer):
+        pass
+
+    def settled(self):
+        pass
+
+    def send(self, to, messages):
+        receive = self._trio.servers[to - 1].handler.on_messages
+        sent = [it for it in messages if not isinstance(it, self.drops)]
+        if sent:  # An empty list would be a part of a message, which counts as contact.
+            self._trio.hands.call_soon(partial(receive, self.id, self.store.incarnation, sent))
+        return True
+
+    def submit(self, write, on_done):
+        def commit():
+            self.store.log.write([write])
+            on_done(None)
+
+        self._trio.hands.call_soon(commit)
+
+    def close(self):
+        pass
+
+
+class Trio:
+    """A cluster that has a leader and has reached the current feature level."""
+
+    def __init__(self, **settings):
+        self.hands = Hands()
+        self.failures = []
+        self.servers = [Server(self, number) for number in (1, 2, 3)]
+        membership = Membership(tuple(Member(it.id, it.store.incarnation) for it in self.servers))
+        for server in self.servers:
+            server.boot(membership, settings)
+        for server in self.servers:
+            for other in self.servers:
+                if other is not server:
+                    server.handler.on_link_up(other.id, other.hello())
+        self.pass_ms(2_000)
+        assert self.leader.store.machine.feature_level == FEATURE_LEVEL
+
+    @property
+    def leader(self):
+        """The server that leads."""
+        return next(it for it in self.servers if it.node.raft.is_leader)
+
+    @property
+    def follower(self):
+        """A server that does not."""
+        return next(it for it in self.servers if not it.node.raft.is_leader)
+
+    def run(self):
+        """Run until nothing is left to do at this moment."""
+        while self.hands.soon:
+            self.hands.soon.popleft()()
+        assert not self.failures
+
+    def pass_ms(self, duration_ms):
+        """Let time pass."""
+        hands = self.hands
+        for _ in range(duration_ms // 10):
+            self.run()
+            hands.now_ms += 10
+            due = [timer for timer in hands.later if timer[0] <= hands.now_ms]
+            hands.later = [timer for timer in hands.later if timer[0] > hands.now_ms]
+            for _, _, call, cancelled in sorted(due, key=lambda timer: timer[:2]):
+                if not cancelled[0]:
+                    call()
+        self.run()

@@ -1,0 +1,135 @@
+"""Data directories and backups written by a release open with the same contents."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.features import FEATURE_LEVEL
+from tests.support.cluster.processes import initial_members
+from tests.support.cluster.released_servers import HOLD, Server
+from tests.support.cluster.releases import CURRENT, for_releases
+from tests.system.compat import contents, contents_level_2, contents_level_3
+from tests.system.compat.compare import assert_compatible
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+
+
+@pytest.mark.parametrize("ending", ["stopped", "killed"])
+async def test_data_directory_opens(release, ending, tmp_path):
+    """Znodes, stats, ACLs, history, sessions and accounts are unchanged, and writes succeed.
+
+    A server rebuilds the tree of a copied directory from snapshot and log. ``test_upgrade.py``
+    covers tree files that are opened in place.
+    """
+    expected = release.read(f"{ending}.json.gz")
+    with Server(tmp_path / "data") as server:
+        release.unpack(f"{ending}.tar.gz", server.directory)
+        server.serve(CURRENT)
+        state = await contents.read_state(server, expected["writers"])
+        assert_compatible(expected["state"], state)
+        assert state["znodes"].keys() == expected["state"]["znodes"].keys()
+        for root, sessions in expected["sessions"].items():
+            contents.resume_sessions(server, root, sessions)
+        for root in expected.get("level 3", {}):
+            await contents_level_3.check_waiter(server, root)
+        for root in expected["writers"]:
+            await contents.check_behaviour(server, root)
+        for root, recorded in expected.get("level 2", {}).items():
+            await contents_level_2.check(server, root, recorded)
+        for root, recorded in expected.get("level 3", {}).items():
+            await contents_level_3.check(server, root, recorded)
+        server.stop()
+        CURRENT.output(
+            "-m", "coord", "repair", "--check", "--dir", server.directory, "--hosts", server.client
+        )
+
+
+@pytest.mark.needs("krb5kdc", "gssapi")
+@for_releases(lambda release: release.feature_level >= 3)
+async def test_kerberos_user_keeps_its_role(release, tmp_path):
+    """The user has no password in the data of 0.3.0. Later, it has one and has opted in."""
+    with (
+        contents_level_3.running_realm(tmp_path / "realm") as (realm, settings),
+        Server(tmp_path / "data", settings=settings) as server,
+    ):
+        release.unpack("killed.tar.gz", server.directory)
+        server.serve(CURRENT)
+        await contents_level_3.write_as_principal(server, realm)
+
+
+@pytest.mark.parametrize("kind", ["backup", "directory"])
+async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
+    """A restore ends the sessions and changes nothing else in the tree or the accounts."""
+    source = tmp_path / "source"
+    if kind == "backup":
+        release.decompress("backup.gz", source)
+        expected = release.read("backup.json.gz")
+        roots, before = expected["roots"], expected["znodes"]
+    else:
+        release.unpack("killed.tar.gz", source)
+        expected = release.read("killed.json.gz")
+        roots, before = expected["writers"], expected["state"]["znodes"]
+    last_revision = max(znode["stat"]["mzxid"] for znode in before.values())
+    _delete_ephemerals(before)
+
+    with Server(tmp_path / "data", settings=HOLD) as server:
+        # Isolated, because the peer addresses in the recorded data are not this test's to dial.
+        # The floor lets this host's clock be behind the clock that recorded the data.
+        options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
+        CURRENT.output("-m", "coord", "restore", source, *options)
+        server.serve(CURRENT)
+        after = await contents.read_znodes(server)
+        assert_compatible(before, after)
+        assert after.keys() == before.keys()
+        for root in roots:
+            await contents.check_behaviour(server, root)
+        for root, recorded in expected.get("level 2", {}).items():
+            await contents_level_2.check(server, root, recorded)
+        for root, recorded in expected.get("level 3", {}).items():
+            await contents_level_3.check(server, root, recorded)
+        async with server.superuser() as client:
+            assert (await client.create("/new")).stat.czxid > last_revision
+            assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
+
+
+@for_releases(lambda release: (release.directory / "export.gz").exists())
+async def test_exported_file_is_imported(release, tmp_path):
+    """Persistent znodes keep their values, ACLs, versions and times."""
+    release.decompress("export.gz", tmp_path / "export")
+    expected = release.read("backup.json.gz")
+    with Server(tmp_path / "data", settings=HOLD) as server:
+        options = (
+            "--id",
+            server.id,
+            "--dir",
+            server.directory,
+            "--initial",
+            initial_members([server]),
+        )
+        CURRENT.output("-m", "coord", "import", "file", tmp_path / "export", *options)
+        server.serve(CURRENT)
+        imported = await contents.read_znodes(server)
+        for root in expected["roots"]:
+            contents_level_2.check_zookeeper_values(server, root)
+        async with server.superuser() as client:
+            assert (await client.admin.status())["feature_level"] == FEATURE_LEVEL
+
+    def kept(znodes):
+        fields = ("czxid", "mzxid", "ctime_ms", "mtime_ms", "version", "aversion")
+        return {
+            path: znode | {"stat": {field: znode["stat"][field] for field in fields}}
+            for path, znode in znodes.items()
+            if path.startswith(tuple(expected["roots"])) and not znode["stat"]["ephemeral_owner"]
+        }
+
+    assert kept(expected["znodes"])
+    assert_compatible(kept(expected["znodes"]), kept(imported))
+
+
+def _delete_ephemerals(znodes):
+    for path in [path for path, znode in znodes.items() if znode["stat"]["ephemeral_owner"]]:
+        del znodes[path]
+        parent = znodes[path.rpartition("/")[0]]["stat"]
+        parent["num_children"] -= 1
+        parent["cversion"] += 1
+        parent.pop("pzxid", None)  # The restore chooses the revision of the deletion.

@@ -1,0 +1,160 @@
+"""On later data, a release either runs with nothing lost, or refuses it and harms nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+
+import pytest
+
+from coord.model.features import FEATURE_LEVEL
+from coord.store.log.raft_log import RaftLog
+from coord.store.log.redo_environment import open_log
+from coord_client import Lock, connect
+from tests.support.cluster.released_servers import Server
+from tests.support.cluster.releases import CURRENT, check_out, for_releases, for_upgrades, releases
+from tests.support.polling import until
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+LONG_NAME = "/" + "n" * 1_000
+
+
+def reboot(server):
+    """Kill the server, and record another boot id as that of its last run."""
+    server.kill()
+    with contextlib.closing(open_log(server.directory / "log", map_bytes=1 << 32)) as env:
+        log = RaftLog(env)
+        log.write_shutdown_marker(log.shutdown_marker._replace(boot_id="an earlier boot"))
+
+
+async def write(server, level=FEATURE_LEVEL):
+    """Make writes that the releases below level 3 would replay with other results."""
+    async with connect(server.client) as client:
+        while (await client.admin.status())["feature_level"] < level:
+            await client.sync()
+        await client.create(LONG_NAME)
+    async with connect(server.client) as client:
+        first = await Lock(client, "/lock").acquire()
+        waiter = asyncio.create_task(Lock(client, "/lock").acquire())
+        while len(await client.children("/lock")) < 3:
+            await client.sync()
+        await first.release()
+        await client.transaction().add((await waiter).guard()).create("/guarded").commit()
+
+
+async def assert_written(server):
+    """Nothing of ``write`` is lost."""
+    async with connect(server.client) as client:
+        assert {"guarded", LONG_NAME[1:]} <= set(await client.children("/"))
+
+
+async def roll_back(server, release, source):
+    """Start the release, and then the current version again."""
+    server.launch(source)
+    if release.feature_level < FEATURE_LEVEL:
+        assert await asyncio.to_thread(server.wait_exit) == 65
+        assert "upgrade coord" in server.log().splitlines()[-1]
+    else:
+        server.wait_ready()
+        await assert_written(server)
+        server.kill()
+    server.serve(CURRENT)
+    await assert_written(server)
+
+
+@for_upgrades()
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("end", [Server.stop, Server.kill, reboot])
+async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path):
+    """After a crash, 0.2.0 replayed a lock waiter as a failed write, and lost the guarded one."""
+    with Server(tmp_path / "data") as server:
+        server.serve(released_source)
+        server.stop()
+        server.serve(CURRENT)
+        await write(server)
+        end(server)
+        if release.feature_level < FEATURE_LEVEL:
+            # The refused start marks the tree as in use, so a second one may have to rebuild it.
+            server.launch(released_source)
+            assert server.wait_exit() == 65
+            reboot(server)
+        await roll_back(server, release, released_source)
+
+
+@for_upgrades()
+@pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
+async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_path):
+    """A restored or imported directory has its level in the first snapshot, and not in the log."""
+    with Server(tmp_path / "data") as server:
+        if origin == "restored":
+            releases()[-1].decompress("backup.gz", tmp_path / "file")
+            options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
+            CURRENT.output("-m", "coord", "restore", tmp_path / "file", *options)
+        elif origin == "imported":
+            releases()[-1].decompress("export.gz", tmp_path / "file")
+            initial = f"1={server.peer}/{server.client}"
+            options = ("--dir", server.directory, "--id", 1, "--initial", initial)
+            CURRENT.output("-m", "coord", "import", "file", tmp_path / "file", *options)
+        server.serve(CURRENT)
+        await write(server)
+        reboot(server)
+        await roll_back(server, release, released_source)
+
+
+@for_releases(lambda release: release.name == "0.2.0")
+@pytest.mark.parametrize("is_misapplied", [False, True])
+async def test_data_that_0_3_left_after_a_crash(release, released_source, is_misapplied, tmp_path):
+    """Its log has no barrier, so a snapshot must keep 0.2.0 out. If 0.2.0 has already replayed the
+    log, the lost write returns."""
+    (tmp_path / "source").mkdir()
+    commit = next(each.commit for each in releases() if each.name == "0.3.0")
+    with Server(tmp_path / "data") as server:
+        server.serve(check_out(commit, tmp_path / "source"))
+        await write(server, level=3)
+        reboot(server)
+        if is_misapplied:
+            server.serve(released_source)
+            async with connect(server.client) as client:
+                assert not await client.exists("/guarded")
+            server.stop()
+        server.serve(CURRENT)
+        async with asyncio.timeout(60), connect(server.client) as client:
+            while not (await client.admin.status())["snapshots"]:
+                await asyncio.sleep(0.05)
+        reboot(server)
+        await roll_back(server, release, released_source)
+
+
+@for_upgrades(lambda release: release.feature_level < FEATURE_LEVEL)
+async def test_rollback_of_followers(release, released_source, tmp_path):
+    """One server cannot replay its log without a leader. The others refuse it, and ``coord status``
+    says why. A majority of old servers can, and stops at the barrier."""
+    with contextlib.ExitStack() as stack:
+        servers = [stack.enter_context(Server(tmp_path / f"data-{n}", n)) for n in (1, 2, 3)]
+        first, second, third = servers
+        for server in servers:
+            server.launch(CURRENT, servers)
+        for server in servers:
+            server.wait_ready()
+        await write(third)
+        reboot(third)
+        third.launch(released_source, servers)
+        hosts = ",".join(each.client for each in servers)
+        async with asyncio.timeout(60):
+            status = {"warnings": []}
+            while not (status["warnings"] and status["headline"].endswith("server 3 is too old")):
+                command = ("-m", "coord", "status", "--json", "--hosts", hosts)
+                status = json.loads((await asyncio.to_thread(CURRENT.run, *command)).stdout)
+        assert "servers 1 and 2; " + release.name in status["warnings"][0]
+        reboot(first)
+        reboot(second)
+        second.launch(released_source, servers)
+        async with asyncio.timeout(60):
+            await until(lambda: 65 in (second.process.poll(), third.process.poll()))
+        for server in servers:
+            server.kill()
+            server.launch(CURRENT, servers)
+        for server in servers:
+            server.wait_ready()
+            await assert_written(server)

@@ -1,0 +1,275 @@
+"""Released and current clients and servers work together."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import sys
+
+import pytest
+
+from coord.model.features import FEATURE_LEVEL
+from coord_client import Lock, connect, errors
+from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
+from tests.support.cluster.releases import COMPAT, CURRENT, for_upgrades
+from tests.system.compat import contents, contents_level_2, contents_level_3
+from tests.system.compat.compare import assert_compatible
+
+pytestmark = [pytest.mark.integration, pytest.mark.long]
+LONG_NAME = "/" + "n" * 1_000
+LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
+"""Some sessions have no client between the steps, and must last as long as the test."""
+PROGRAMS = {
+    "0.1.0": ["program"],
+    "0.2.0": ["program", "program_0_2"],
+    "0.3.0": ["program_0_3"],
+    "0.4.0": ["program_0_4"],
+    "0.5.0": ["program_0_5"],
+}
+
+
+@contextlib.asynccontextmanager
+async def running_programs(release, source, hosts):
+    """Run the programs written against ``release`` with the client of ``source``."""
+    async with contextlib.AsyncExitStack() as stack:
+        for name in PROGRAMS[release.name]:
+            await stack.enter_async_context(_running_program(name, source, hosts))
+        yield
+
+
+@contextlib.asynccontextmanager
+async def _running_program(name, source, hosts):
+    """The program holds its lock throughout the block."""
+    process = await asyncio.create_subprocess_exec(
+        *(sys.executable, COMPAT / f"{name}.py", hosts),
+        env=source.process_environment,
+        stdout=asyncio.subprocess.PIPE,
+    )
+    try:
+        assert await process.stdout.readline() == b"holding\n"
+        yield
+        async with connect(hosts) as client:
+            assert await Lock(client, f"/{name}/lock").acquire_nowait() is None
+            await client.create(f"/{name}/finish")
+        assert await process.stdout.read() == b"done\n"
+        assert await process.wait() == 0
+    finally:
+        if process.returncode is None:
+            process.kill()
+        await process.communicate()
+
+
+@pytest.mark.parametrize("released", ["client", "server", "program only"])
+async def test_released_program_runs(release, released_source, released, tmp_path):
+    """The applications and a released example run whichever side is upgraded first."""
+    client = released_source if released == "client" else CURRENT
+    with Server(tmp_path / "data") as server:
+        server.serve(released_source if released == "server" else CURRENT)
+        async with running_programs(release, client, server.client):
+            example = released_source.root / "examples" / "blocking.py"
+            assert client.output(example, server.client).startswith("run 1,")
+
+
+@for_upgrades()
+@pytest.mark.slow
+@pytest.mark.timeout(400)
+async def test_rolling_upgrade(release, released_source, tmp_path):
+    """Under load, replicas stay equal and sessions stay open under leaders of either version.
+
+    One server holds the feature level, so all can return to the release after all were upgraded.
+    Once the second upgrade is finalized, none can, unless the release has the current level.
+    """
+    has_level_2, level_rises = release.feature_level >= 2, release.feature_level < FEATURE_LEVEL
+    with contextlib.ExitStack() as stack:
+        settings = LARGE_REQUESTS | LONG_SESSIONS if has_level_2 else {}
+        servers = [
+            stack.enter_context(Server(tmp_path / f"data-{n}", n, settings)) for n in (1, 2, 3)
+        ]
+        first, second, third = servers
+        first.settings = settings | HOLD
+        for server in servers:
+            server.launch(released_source, servers)
+        for server in servers:
+            server.wait_ready()
+        writers = {"/before": await contents.fill(first, "/before")}
+        level_2 = {"/before": await contents_level_2.fill(first, "/before")} if has_level_2 else {}
+        level_3 = {}
+        if release.feature_level >= 3:
+            level_3["/before"] = await contents_level_3.fill(first, "/before", released_source)
+        sessions = contents.open_sessions(first, "/before", 400_000 if has_level_2 else 60_000)
+        steps = _upgrade_and_downgrade(first, second, third, released_source)
+        hosts = ",".join(each.client for each in servers)
+        async with running_programs(release, released_source, hosts), _load(hosts) as pause:
+            for number, (server, end, version, leader, entry) in enumerate(steps):
+                before = await contents.read_state(server, writers)
+                await asyncio.to_thread(end, server)
+                await asyncio.to_thread(server.serve, version, servers)
+                after = await contents.read_state(server, writers)
+                older, newer = (before, after) if version is CURRENT else (after, before)
+                for part in ("znodes", "history", "ended"):
+                    assert_compatible(older[part], newer[part])
+                contents.resume_sessions(server, "/before", sessions)
+                if leader:
+                    root = f"/step-{number}"
+                    await _make_leader(leader)
+                    await contents.fill(entry, root, batches=1)
+                    if has_level_2:
+                        level_2[root] = await contents_level_2.fill(entry, root)
+                await _assert_level_is_kept(first, release.feature_level)
+                async with pause:
+                    await _assert_equal_digests(servers)
+            for root in level_2:
+                await asyncio.to_thread(contents_level_2.check_zookeeper_values, first, root)
+            for server in servers:
+                if server is not first and level_rises:
+                    await _assert_not_finalized(first)
+                await asyncio.to_thread(server.stop)
+                await asyncio.to_thread(server.serve, CURRENT, servers)
+            await _finalize(second, release.feature_level)
+            await _assert_current_level_works(servers)
+            async with pause:
+                await _assert_equal_digests(servers)
+        await contents.check_behaviour(third, "/before")
+        if level_rises:
+            await _assert_no_downgrade(third, released_source, servers)
+        for root, recorded in level_2.items():
+            await contents_level_2.check(third, root, recorded)
+        for root, recorded in level_3.items():
+            await contents_level_3.check(third, root, recorded)
+            await contents_level_3.check_waiter(third, root)
+
+
+def _upgrade_and_downgrade(first, second, third, released_source):
+    upgrade = [
+        # (restarted server, how it ends, its next version, leader, server used by the writer)
+        (first, Server.stop, CURRENT, third, first),
+        (second, Server.kill, CURRENT, second, third),
+        (third, Server.stop, CURRENT, third, first),
+    ]
+    downgrade = [
+        (second, Server.stop, released_source, first, second),
+        (third, Server.kill, released_source, None, None),
+        (first, Server.stop, released_source, None, None),
+    ]
+    return upgrade + downgrade
+
+
+@contextlib.asynccontextmanager
+async def _load(hosts):
+    """Write in one session throughout the block; each write must be applied exactly once.
+
+    Yields a lock that pauses the writes.
+    """
+    pause, done = asyncio.Lock(), asyncio.Event()
+
+    async def write(client):
+        acknowledged = 0
+        while not done.is_set():
+            async with pause:
+                batch = (client.set(contents.LOAD, b"x" * 100, timeout_s=120) for _ in range(8))
+                acknowledged += len(await asyncio.gather(*batch))
+            await asyncio.sleep(0.01)
+        assert (await client.get(contents.LOAD)).stat.version == acknowledged > 0
+
+    async with connect(hosts, session_timeout_s=60) as client, asyncio.TaskGroup() as tasks:
+        await client.create(contents.LOAD)
+        tasks.create_task(write(client))
+        yield pause
+        done.set()
+
+
+async def _assert_level_is_kept(server, level):
+    async with server.superuser() as client:
+        status = await client.admin.status()
+        assert status["feature_level"] == level
+        if not status.get("pending_upgrade"):
+            return  # This server knows no later level.
+        if level >= 3:
+            return  # Level 4 adds no request; see test_counters.py.
+        with pytest.raises(errors.UnimplementedError, match=r"level 3.*coord upgrade finalize"):
+            await client.admin.drop_history()
+        if level >= 2:
+            return
+        with pytest.raises(errors.UnimplementedError, match=r"need feature level 2.*upgrade"):
+            await client.admin.add_role("readers")
+        with pytest.raises(errors.BadArgumentsError, match=r"feature level 2.*upgrade"):
+            await client.set(LONG_NAME, b"")
+
+
+async def _assert_not_finalized(server):
+    """The leader is of either version."""
+    async with server.superuser() as client:
+        with pytest.raises(errors.MembershipError, match="cannot finalize the upgrade"):
+            await client.admin.finalize_upgrade()
+
+
+async def _finalize(server, level):
+    """Use the commands as an operator does."""
+
+    async def coord(*arguments):
+        command = ("-m", "coord", *arguments, "--json")
+        environment = server.command_environment
+        return json.loads(
+            await asyncio.to_thread(CURRENT.output, *command, environment=environment)
+        )
+
+    if level == FEATURE_LEVEL:
+        assert await coord("upgrade", "finalize") == {"feature_level": level, "raised": False}
+        return
+    async with asyncio.timeout(60):
+        step = {}
+        while not step or step["unreachable"]:
+            step = (await coord("status"))["pending_upgrade"]
+    assert (step["current"], step["level"], step["held_by"]) == (level, FEATURE_LEVEL, [1])
+    finalized = await coord("upgrade", "finalize", "--yes")
+    assert finalized == {"feature_level": FEATURE_LEVEL, "raised": True}
+
+
+async def _assert_current_level_works(servers):
+    async with asyncio.timeout(60), servers[0].superuser() as client:
+        while (await client.admin.status())["feature_level"] < FEATURE_LEVEL:
+            await client.sync()
+        assert await client.create(LONG_NAME)
+        await client.admin.add_role("backups", {"/": "backup"})
+        await client.admin.add_role("readers")
+        await client.admin.grant("readers", "read", "/before")
+        await client.admin.add_user("ann", password="compat", roles=["readers"])
+    for server in servers:
+        async with connect(server.client, auth=[("digest", "ann:compat")]) as client:
+            assert await client.exists("/before")
+            with pytest.raises(errors.NoAuthError):
+                await client.set("/before", b"")
+
+
+async def _assert_no_downgrade(server, released_source, servers):
+    """The release would misread the records of a later level. It must refuse, and harm nothing."""
+    server.stop()
+    server.launch(released_source, servers)
+    assert server.wait_exit() == 65
+    assert "upgrade coord" in server.log().splitlines()[-1]
+    server.serve(CURRENT, servers)
+    await _assert_equal_digests(servers)
+
+
+async def _make_leader(server):
+    async with asyncio.timeout(60), server.superuser() as client:
+        while (await client.admin.status())["leader"] != server.id:
+            # An earlier transfer may be under way, or in the middle of its election.
+            with contextlib.suppress(
+                errors.MembershipError, errors.NotLeaderError, errors.ConnectionLostError
+            ):
+                await client.admin.transfer(server.id)
+            await client.sync()
+
+
+async def _assert_equal_digests(servers):
+    async def digest(server):
+        async with connect(server.client, session=False) as client:
+            return await client.admin.digest()
+
+    async with asyncio.timeout(60):
+        digests = []
+        while len({each.revision for each in digests}) != 1:
+            digests = await asyncio.gather(*map(digest, servers))
+    assert len({each.digest for each in digests}) == 1, digests

@@ -1,0 +1,119 @@
+"""What a node does when its disk fails: it says so and ends, or refuses, or leaves; never lies."""
+
+from __future__ import annotations
+
+import logging
+import signal
+import time
+
+import pytest
+
+from coord.app.application import STOP_WITHIN_S
+from tests.system.disk_errors.cluster import FaultyCluster
+from tests.system.disk_errors.faults import LOG, TREE
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.integration,
+    pytest.mark.needs("gcc"),
+    pytest.mark.timeout(900),
+]
+
+STORAGE = 74
+
+log = logging.getLogger(__name__)
+
+both_writers = pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "thread"])
+
+
+@both_writers
+@pytest.mark.parametrize("mode", ["eio-sync", "enospc", "short"])
+async def test_a_failed_commit_of_the_log_ends_the_process(
+    cluster: FaultyCluster, mode: str
+) -> None:
+    """The leader's, then a follower's: nothing is acknowledged after it, the others go on, and the
+    node comes back whole."""
+    first = await cluster.leader()
+    await _fail(cluster, first, mode)
+    leader = await cluster.leader()
+    await _fail(cluster, next(n for n in cluster.nodes.nodes if n not in (first, leader)), mode)
+    await cluster.audit()
+
+
+async def _fail(cluster: FaultyCluster, struck: int, mode: str) -> None:
+    cluster.switches[struck].on(mode, LOG)
+    assert await cluster.exit_of(struck) == STORAGE
+    assert "log/redo: commit failed" in cluster.nodes[struck].log()
+    await cluster.wait_for_writes(20)
+    await cluster.back(struck)
+    await cluster.wait_for_writes(20)
+
+
+@both_writers
+async def test_a_leader_whose_disk_is_stuck_is_succeeded(cluster: FaultyCluster) -> None:
+    """Another leader acknowledges writes; the stuck node follows when its disk lets go, and has
+    lost nothing. That three seconds are enough is shown in virtual time, to which no busy machine
+    adds anything (``tests/system/sim/test_stuck_leader.py``); ``--log-cli-level info`` tells what
+    it took here."""
+    leader = await cluster.leader()
+    cluster.switches[leader].on("stuck", LOG)
+    stuck_at = time.monotonic()
+    took_s = await cluster.wait_for_writes(5) - stuck_at
+    log.info("succeeded after %.2f s", took_s)
+    assert await cluster.leader(other_than=leader) != leader
+    cluster.switches[leader].off()
+    await cluster.wait_for_writes(20)
+    await cluster.audit()
+
+
+async def test_a_follower_whose_disk_is_stuck_holds_nobody_up(cluster: FaultyCluster) -> None:
+    """The majority goes on without it."""
+    struck = await cluster.leader() % 3 + 1
+    cluster.switches[struck].on("stuck", LOG)
+    await cluster.wait_for_writes(100)
+    cluster.switches[struck].off()
+    await cluster.audit()
+
+
+async def test_sigterm_stops_a_server_whose_disk_is_stuck(cluster: FaultyCluster) -> None:
+    """The shutdown cannot finish, so the timer behind the documented 5 s limit ends the process."""
+    assert STOP_WITHIN_S < 5
+    struck = await cluster.leader() % 3 + 1
+    cluster.switches[struck].on("stuck", TREE)
+    cluster.nodes[struck].signal(signal.SIGTERM)
+    assert await cluster.exit_of(struck) == 0
+    assert "final sync" in cluster.nodes[struck].log()
+    cluster.switches[struck].off()
+    await cluster.back(struck)
+    await cluster.audit()
+
+
+@both_writers
+async def test_a_slow_disk_slows_and_breaks_nothing(cluster: FaultyCluster) -> None:
+    """With a tenth of a second for each sync, writes go on. The leader stays if the slow disk is a
+    follower's, and hands over if it is its own."""
+    leader = await cluster.leader()
+    follower = leader % 3 + 1
+    cluster.switches[follower].on("slow", LOG, 100)
+    await cluster.wait_for_writes(10)
+    assert await cluster.leader() == leader
+    cluster.switches[follower].off()
+
+    cluster.switches[leader].on("slow", LOG, 100)
+    while await cluster.leader() == leader:
+        await cluster.wait_for_writes(10)
+    await cluster.wait_for_writes(10)
+    cluster.switches[leader].off()
+    await cluster.audit()
+
+
+async def test_a_leader_that_cannot_write_its_tree_hands_over(cluster: FaultyCluster) -> None:
+    """A local failure is no result: it applies nothing, tries again, leaves the lead to others,
+    and goes on when the disk does."""
+    leader = await cluster.leader()
+    cluster.switches[leader].on("eio-write", TREE)
+    await cluster.leader(other_than=leader)
+    await cluster.wait_for_writes(20)
+    cluster.switches[leader].off()
+    await cluster.wait_for_writes(20)
+    await cluster.audit()

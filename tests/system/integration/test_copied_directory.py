@@ -1,0 +1,75 @@
+"""A node's directory is put back from a copy: it has forgotten what it acknowledged since."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from coord.store.datadir import origin
+from tests.support.cluster.operations import to
+from tests.support.cluster.processes import Cluster
+from tests.system.integration.conftest import MakeCluster
+
+DATA = 65
+
+
+async def _copied_before_a_write(cluster: Cluster, copy: Path) -> None:
+    """/paid is acknowledged by nodes 1 and 3; then the copy takes the place of what node 3 had."""
+    cluster.start()
+    cluster[3].stop()
+    shutil.copytree(cluster[3].directory, copy)
+    cluster.start(3)
+    cluster[2].kill()
+    async with to(cluster, 1, 3) as client:
+        await client.create("/paid", b"")
+    cluster[3].stop()
+    cluster[1].stop()
+    cluster[3].wipe()
+    shutil.copytree(copy, cluster[3].directory)
+
+
+def _say_moved(directory: Path) -> None:
+    command = ["repair", "--dir", str(directory), "--moved"]
+    subprocess.run([sys.executable, "-m", "coord", *command], check=True)
+
+
+@pytest.mark.long
+async def test_a_directory_that_was_put_back_is_refused(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """With an emptied one instead, nothing is lost."""
+    cluster = make_cluster(3)
+    await _copied_before_a_write(cluster, tmp_path / "copy")
+    if not origin.is_copy(cluster[3].directory):
+        pytest.skip("this file system does not tell a copy")
+    cluster[3].start(cluster.initial)
+    assert cluster[3].wait_exit() == DATA
+    assert "is a copy of this server's data directory" in cluster[3].log()
+
+    cluster[3].wipe()
+    cluster.start(1, 2, 3)
+    async with to(cluster) as client:
+        assert await client.exists("/paid") is not None
+
+
+@pytest.mark.long
+async def test_who_knows_better_than_the_leader_does_not_follow(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """An operator has said that the copy was moved. Two nodes without /paid are a majority; the one
+    that has it stops, at each start, and keeps it."""
+    cluster = make_cluster(3)
+    await _copied_before_a_write(cluster, tmp_path / "copy")
+    _say_moved(cluster[3].directory)
+    cluster.start(2, 3)
+    async with to(cluster, 2, 3) as client:
+        assert await client.exists("/paid") is None
+        await client.create("/other", b"")
+    for _ in range(2):
+        cluster[1].start(cluster.initial)
+        assert cluster[1].wait_exit() == DATA
+    assert cluster[1].log().count("Other servers have lost log entries") >= 2

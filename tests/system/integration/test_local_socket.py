@@ -1,0 +1,136 @@
+"""Operators on a server's Unix socket, and clients behind a local proxy."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from contextlib import suppress
+
+import aiohttp
+import pytest
+
+from coord.model.acl import ALL, Acl
+from coord.model.errors import NoAuthError
+from coord_client import CreateMode, connect
+from tests.support.cluster.processes import HOST, four_letter_word, free_port
+from tests.support.polling import wait_until
+
+
+def coord(*words, **environment):
+    """Run a command."""
+    command = [sys.executable, "-m", "coord", *map(str, words), "--timeout", "60"]
+    return subprocess.run(
+        command, env=os.environ | environment, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_the_trust_in_loopback_covers_every_protocol(make_cluster, socket_path, is_trusted):
+    """Behind a sidecar, any client could take a backup. The socket works either way."""
+    cluster, http = make_cluster(1), f"{HOST}:{free_port()}"
+    node = cluster[1]
+    environment = {
+        "COORD_LOCAL_SOCKET": str(socket_path),
+        "COORD_NODE_HTTP": http,
+        "COORD_ZOOKEEPER_WORDS": "dump",
+        **({} if is_trusted else {"COORD_LOCAL_TRUST_LOOPBACK": "false"}),
+    }
+    node.start(cluster.initial, environment=environment)
+    node.wait_ready()
+    granted = {"native": False}
+    async with (
+        connect(f"unix:{socket_path}", auth=[("digest", "owner:secret")]) as operator,
+        connect(node.client) as client,
+        aiohttp.ClientSession(f"http://{http}") as web,
+    ):
+        assert await operator.admin.users() == []
+        await operator.create("/hidden", acl=[Acl(ALL, "auth", "")])
+        await operator.create("/hidden/name", mode=CreateMode.EPHEMERAL)
+        with suppress(NoAuthError):
+            granted["native"] = await client.admin.users() == []
+        granted["words"] = "/hidden/name" in four_letter_word(node.client, b"dump")
+        async with web.get("/v1/backup") as answer:
+            await answer.read()
+            granted["backup"] = answer.status == 200
+        async with web.get("/v1/login") as answer:
+            granted["passwords"] = (await answer.json())["possible"]
+
+    assert granted == dict.fromkeys(granted, is_trusted)
+
+
+@pytest.mark.long
+async def test_doctor_notices_a_proxy(make_cluster):
+    """Even one that connects from 127.0.0.1 to a server that listens only there."""
+    cluster = make_cluster(1)
+    cluster.start()
+
+    async def copy(reader, writer):
+        with suppress(OSError):
+            while data := await reader.read(65_536):
+                writer.write(data)
+        writer.close()
+
+    async def forward(reader, writer):
+        back, forth = await asyncio.open_connection(*cluster[1].address)
+        await asyncio.gather(copy(reader, forth), copy(back, writer))
+
+    async def level(hosts):
+        done = await asyncio.to_thread(coord, "doctor", "--json", "--hosts", hosts)
+        results = json.loads(done.stdout)["results"]
+        return [it["level"] for it in results if it["check"] == "loopback"]
+
+    async with await asyncio.start_server(forward, HOST, port := free_port()):
+        assert await level(f"{HOST}:{port}") == ["warning"]
+    assert await level(cluster.hosts) == ["ok"]
+
+
+@pytest.mark.long
+def test_a_closed_cluster_is_operated_through_the_socket(make_cluster, socket_path, tmp_path):
+    """As with `kubectl exec` in a new cluster that requires logins, also before it has formed."""
+    cluster = make_cluster(3)
+    closed = {"COORD_AUTH_REQUIRED": "true", "COORD_LOCAL_TRUST_LOOPBACK": "false"}
+    in_pod = {"COORD_LOCAL_SOCKET": str(socket_path)}
+    cluster[1].start(cluster.initial, environment=closed | in_pod)
+    wait_until(socket_path.exists)
+    assert '"role":"waiting"' in coord("status", "--json", **in_pod).stdout.replace(" ", "")
+    for number in 2, 3:
+        cluster[number].start(cluster.initial, environment=closed)
+    for node in cluster.nodes.values():
+        node.wait_ready()
+
+    assert "no user exists" in coord("status", "--hosts", cluster.hosts, **in_pod).stdout
+    assert "no user exists" in cluster[2].log()
+    status = json.loads(coord("status", "--json", **in_pod).stdout)
+    assert [node.get("node") for node in status["nodes"]] == [1, 2, 3]
+    for words in (
+        ("user", "add", "root", "--no-password", "--role", "admin"),
+        ("create", "/made"),
+        ("get", "/made", "--level", "stale"),
+        ("snapshot",),
+        ("backup", tmp_path / "backup"),
+        ("export", "--file", tmp_path / "export"),
+        ("member", "remove", 3),
+    ):
+        done = coord(*words, **in_pod)
+        assert done.returncode == 0, (words, done.stderr)
+
+
+@pytest.mark.long
+def test_a_server_that_waits_to_be_added_does_not_claim_that_no_user_exists(
+    make_cluster, socket_path
+):
+    cluster = make_cluster(2)
+    first, second = cluster[1], cluster[2]
+    closed = {"COORD_AUTH_REQUIRED": "true", "COORD_LOCAL_TRUST_LOOPBACK": "false"}
+    in_pod = {"COORD_LOCAL_SOCKET": str(socket_path)}
+    first.start(f"1={first.peer}", environment=closed | in_pod)
+    first.wait_ready()
+    assert coord("user", "add", "root", "--no-password", **in_pod).returncode == 0
+    second.start(f"1={first.peer}", environment=closed | {"COORD_CLUSTER_JOIN": "true"})
+    wait_until(lambda: "waiting" in coord("member", "list", **in_pod).stdout)
+
+    wait_until(lambda: "no data yet" in coord("status", "--hosts", second.client).stdout)
+    assert "no user exists" not in coord("status", "--hosts", second.client).stdout

@@ -1,0 +1,116 @@
+"""The majority is gone: a new cluster from a backup, and from the one node that is left."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+from coord.model.znode import CreateMode
+from coord.store.datadir import origin
+from coord_client import Client
+from tests.support.cluster.operations import changed, restore_backup, same_state, to, voters_are
+from tests.support.cluster.processes import HOST, Cluster, free_port
+from tests.system.integration.conftest import MakeCluster
+
+NODES = 30
+
+
+async def _fill(client: Client) -> None:
+    await client.create("/kept", b"")
+    for number in range(NODES):
+        await client.create(f"/kept/{number}", b"%d" % number * 100)
+    await client.create("/mine", b"", mode=CreateMode.EPHEMERAL)
+
+
+async def _holds_the_same(client: Client) -> None:
+    """All of it but what belonged to a session."""
+    assert sorted(map(int, await client.children("/kept"))) == list(range(NODES))
+    for number in range(NODES):
+        assert (await client.get(f"/kept/{number}")).data == b"%d" % number * 100
+    assert await client.exists("/mine") is None
+
+
+async def _grow_again(cluster: Cluster, revision: int) -> None:
+    """From node 1 alone to three voters."""
+    assert cluster.start(1) == 1
+    assert "the tree was rebuilt" not in cluster[1].log()
+    for number in (2, 3):
+        cluster[number].start(cluster.initial)
+    async with to(cluster, 1) as client:
+        for number in (2, 3):
+            await changed(client, "add", number)
+            await asyncio.to_thread(cluster[number].wait_ready)
+            await changed(client, "promote", number)
+        await voters_are(client, {1, 2, 3})
+        assert (await client.create("/after", b"")).stat.czxid > revision
+    cluster[1].kill()
+    async with to(cluster, 2, 3) as client:
+        await _holds_the_same(client)
+    cluster.start(1)
+    await same_state(cluster)
+
+
+@pytest.mark.long
+async def test_a_cluster_comes_back_from_a_backup(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    """Back up, lose every disk, restore, add two nodes."""
+    cluster = make_cluster(3)
+    http = f"{HOST}:{free_port()}"
+    for node in cluster.nodes.values():
+        more = ["--set", f"node.http={http}"] if node.id == 1 else []
+        node.start(cluster.initial, *more)
+    backup = tmp_path / "backup.snapshot"
+    async with to(cluster) as client:
+        await _fill(client)
+        await client.sync("/")
+        await asyncio.to_thread(urllib.request.urlretrieve, f"http://{http}/v1/backup", backup)
+    for node in cluster.nodes.values():
+        node.kill()
+        node.wipe()
+    await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
+
+
+@pytest.mark.long
+async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster) -> None:
+    """Two disks are lost; the third has all that was acknowledged while it was up."""
+    cluster = make_cluster(3)
+    cluster.start()
+    async with to(cluster, 1) as client:
+        await _fill(client)
+        for node in cluster.nodes.values():
+            node.kill()
+    cluster[2].wipe()
+    cluster[3].wipe()
+    left = cluster[1].directory.rename(cluster[1].directory.with_name("left"))
+    await _grow_again(cluster, restore_backup(left, cluster[1].directory))
+
+
+@pytest.mark.long
+async def test_a_cluster_comes_back_from_file_copies(make_cluster: MakeCluster) -> None:
+    """Each server said to empty its directory, which left an empty cluster and no copy."""
+    cluster = make_cluster(3)
+    cluster.start()
+    async with to(cluster, 1) as client:
+        await _fill(client)
+        for node in cluster.nodes.values():
+            node.kill()
+    for node in cluster.nodes.values():
+        copy = shutil.copytree(node.directory, node.directory.with_name("copy"))
+        node.wipe()
+        copy.rename(node.directory)
+    if not origin.is_copy(cluster[1].directory):
+        pytest.skip("this file system does not tell a copy")
+
+    for node in cluster.nodes.values():
+        node.start(cluster.initial)
+    for node in cluster.nodes.values():
+        assert node.wait_exit() != 0
+        assert "`coord restore`" in node.log()
+        node.directory.rename(node.directory.with_name(f"aside-{node.id}"))
+    source = cluster[1].directory.with_name("aside-1")
+    await _grow_again(cluster, restore_backup(source, cluster[1].directory))

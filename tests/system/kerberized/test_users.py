@@ -1,0 +1,228 @@
+"""Which user a principal is, on a hand-driven node whose tokens are just names."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from coord.cli.monitor.kerberos_report import describe
+from coord.model import requests as rq
+from coord.model.accounts import Accounts, login
+from coord.model.authorization import is_superuser
+from coord.model.errors import BadArgumentsError, OverloadedError, UnimplementedError
+from coord.model.features import FEATURE_LEVEL
+from coord.model.kerberos import Step
+from coord_client.admin import Admin
+from tests.support.node.accounts import DENIED, FAILED, change, logged_in, request
+from tests.support.node.single import Peer, Single
+from tests.support.node.trio import Trio
+
+
+class _Acceptor:
+    def accept(self, token):
+        return Step(name=token.decode())
+
+
+def _cluster(**settings):
+    """A node and the connection of its administrator, who has a password."""
+    defaults = {"feature_level": FEATURE_LEVEL, "kerberos": _Acceptor()}
+    single = Single(**defaults | settings)
+    change(Peer(single, "127.0.0.1:1"), "add_user", name="root", password="x", add_roles=["admin"])
+    return single, logged_in(single, b"root:x")
+
+
+def _principal(single, name):
+    peer = Peer(single)
+    return peer, peer.call(rq.Auth("kerberos", name.encode()))
+
+
+def test_a_password_user_must_opt_in():
+    """root/laptop@REALM became the administrator root."""
+    single, root = _cluster()
+    _, reply = _principal(single, "root")
+    assert reply.code == FAILED
+    assert "coord user update root --kerberos" in str(reply.error())
+    change(root, "update_user", name="root", kerberos=True)
+    peer, _ = _principal(single, "root")
+    change(peer, "add_role", role="app")
+    change(root, "update_user", name="root", add_roles=["app"])
+    assert not peer.link.is_closed
+    change(root, "update_user", name="root", kerberos=False)
+    assert peer.link.is_closed
+    assert not root.link.is_closed
+    assert _principal(single, "root")[1].code == FAILED
+
+
+@pytest.mark.parametrize("has_opted_in", [False, True])
+def test_a_first_password_ends_kerberos_logins(has_opted_in):
+    """A user without a password needs no opt-in, and cannot opt out."""
+    single, root = _cluster()
+    change(root, "add_user", name="ann", kerberos=has_opted_in or None)
+    peer, reply = _principal(single, "ann")
+    assert reply.code == 0
+    opt_out = request("update_user", name="ann", kerberos=False)
+    assert root.call(opt_out).code == BadArgumentsError.code
+    change(root, "update_user", name="ann", password="y")
+    assert peer.link.is_closed != has_opted_in
+
+
+def test_only_an_operator_opts_in():
+    """A user's right to change its own password does not include this."""
+    single, root = _cluster()
+    change(root, "add_user", name="ann", password="y")
+    opt_in = request("update_user", name="ann", password="z", kerberos=True)
+    assert logged_in(single, b"ann:y").call(opt_in).code == DENIED
+
+
+@pytest.mark.parametrize("is_required", [False, True])
+def test_a_lagging_server_catches_up_before_it_refuses(is_required):
+    """A Java client never tries again after a refusal."""
+    trio = Trio(kerberos=_Acceptor(), kerberos_require_account=is_required)
+    operator, lagging = Peer(trio.leader, "127.0.0.1:1"), trio.follower
+    if not is_required:
+        change(operator, "add_user", name="ann", password="y")
+    trio.pass_ms(200)
+    lagging.stop_applying()
+    change(operator, "add_user" if is_required else "update_user", name="ann", kerberos=True)
+    peer, reply = _principal(lagging, "ann")
+    assert reply is None
+    lagging.resume_applying()
+    assert [it.code for it in peer.link.received] == [0]
+
+
+def test_a_lagging_server_catches_up_before_it_admits():
+    """The principal must not become a user whose first password has been acknowledged."""
+    trio = Trio(kerberos=_Acceptor())
+    operator, lagging = Peer(trio.leader, "127.0.0.1:1"), trio.follower
+    change(operator, "add_user", name="ann")
+    trio.pass_ms(200)
+    lagging.stop_applying()
+    change(operator, "update_user", name="ann", password="y")
+    peer, reply = _principal(lagging, "ann")
+    assert reply is None
+    lagging.resume_applying()
+    assert [it.code for it in peer.link.received] == [FAILED]
+
+
+@pytest.mark.parametrize("is_required", [False, True])
+def test_a_server_that_does_not_catch_up_sends_the_client_away(is_required):
+    """Its state would admit the principal as a password user, or refuse it for good."""
+    trio = Trio(kerberos=_Acceptor(), kerberos_require_account=is_required)
+    operator, lagging = Peer(trio.leader, "127.0.0.1:1"), trio.follower
+    lagging.stop_applying()
+    change(operator, "add_user", name="ann", password="y")
+    peer, _ = _principal(lagging, "ann")
+    trio.pass_ms(3_000)
+    assert [it.code for it in peer.link.received] == [OverloadedError.code]
+
+
+def test_a_server_without_a_quorum_does_not_wait():
+    """`coord status` gave up first, and reported the last running server as unreachable."""
+    trio = Trio(kerberos=_Acceptor())
+    for server in trio.servers:
+        server.drops = object
+    trio.pass_ms(3_000)
+    assert _principal(trio.follower, "ann")[1].code == 0
+
+
+@pytest.mark.parametrize("server", ["leader", "follower"])
+def test_a_waiting_change_cannot_undo_the_opt_out(server):
+    """The principal's request is authorized again before its connection is closed."""
+    trio = Trio(kerberos=_Acceptor())
+    operator = Peer(trio.leader, "127.0.0.1:1")
+    change(operator, "add_user", name="root", password="x", add_roles=["admin"], kerberos=True)
+    trio.pass_ms(200)
+    peer, _ = _principal(getattr(trio, server), "root")
+    operator.send(request("update_user", name="root", kerberos=False))
+    peer.send(request("update_user", name="root", kerberos=True))
+    trio.pass_ms(200)
+    assert peer.link.is_closed
+    assert _principal(trio.leader, "root")[1].code == FAILED
+
+
+def test_logged_writes_keep_their_result():
+    """Release 0.3.0 logged writes of principals without an opt-in, and replicas must agree."""
+    record = msgpack.packb([["admin"], [1, 1, 1, b"salt", b"hash"], 1, [], ""])
+    accounts, proven = (
+        Accounts().edited([(b"accounts/user/root", record)]),
+        login("root", "kerberos"),
+    )
+    assert is_superuser(accounts.who(proven))
+    assert not accounts.is_current(proven, 0)
+
+
+@pytest.mark.parametrize("name", ["ann@R", "PC1$@R", "PC1$", "hbase/node1@R"])
+def test_required_account(name):
+    """Deleting the user locks the principal out, instead of lifting its limits."""
+    single, root = _cluster(kerberos_require_account=True)
+    assert "auth.kerberos_require_account" in str(_principal(single, name)[1].error())
+    change(root, "add_user", name=name)
+    peer, reply = _principal(single, name)
+    assert reply.code == 0
+    change(root, "delete_user", name=name)
+    assert peer.link.is_closed
+    assert _principal(single, name)[1].code == FAILED
+
+
+@pytest.mark.parametrize(
+    ("name", "settings", "has_login"),
+    [
+        ("ann@R", {}, True),
+        ("ann", {"kerberos_remove_realm": True}, True),
+        ("ann", {}, False),
+        ("ann@R", {"kerberos": None}, False),
+        ("ann@R", {"feature_level": 2}, False),
+    ],
+)
+def test_list_and_last_administrator(name, settings, has_login):
+    """Both count a Kerberos login only if it can succeed."""
+    _, root = _cluster(**settings)
+    change(root, "add_user", name=name, add_roles=["admin"])
+    users, _ = root.call(rq.Admin(rq.ACCOUNTS, {"kind": "users"})).body
+    assert {it["name"]: it["kerberos"] for it in users} == {name: has_login, "root": False}
+    reply = root.call(request("update_user", name="root", remove_roles=["admin"]))
+    assert reply.code == (0 if has_login else BadArgumentsError.code)
+
+
+async def test_an_older_server_is_not_asked():
+    """It would report success without storing the opt-in."""
+
+    class Older(Admin):
+        def __init__(self):
+            pass
+
+        async def status(self):
+            return {"auth_required": True}
+
+    with pytest.raises(UnimplementedError, match="upgrade"):
+        await Older().update_user("root", kerberos=False)
+
+
+def test_doctor():
+    """It warns once a role exists that a principal without an account would escape."""
+    _, root = _cluster()
+
+    def remedy(**settings):
+        (report,) = root.call(rq.Admin(rq.DIAGNOSTICS, {})).body
+        return describe(report | {"settings": {f"auth.{k}": v for k, v in settings.items()}})[1]
+
+    assert not remedy(keytab="/k", kerberos_require_account="false")
+    change(root, "add_role", role="app")
+    assert "kerberos_require_account" in remedy(keytab="/k", kerberos_require_account="false")
+    assert not remedy(keytab="/k", kerberos_require_account="true")
+    assert not remedy(keytab="", kerberos_require_account="false")
+    assert "upgrade" in remedy(keytab="/k")
+
+
+def test_doctor_warns_of_a_certificate_user_that_a_principal_can_be():
+    """Its operator may never have meant to allow Kerberos."""
+    _, root = _cluster(kerberos_remove_realm=True)
+    settings = {"auth.keytab": "/k", "auth.kerberos_require_account": "true"}
+
+    def remedy():
+        return describe(root.call(rq.Admin(rq.DIAGNOSTICS, {})).body[0] | {"settings": settings})[1]
+
+    change(root, "add_user", name="web", certificate="CN=web")
+    assert "set a password" in remedy()
+    change(root, "update_user", name="web", kerberos=True)
+    assert not remedy()

@@ -1,0 +1,105 @@
+"""Bugs that make the health checks allow a stop after which no write succeeds."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from tests.system.mutants.mutant import one
+
+_DIAGNOSIS: Final = "coord.model.diagnosis"
+_HEALTH: Final = "coord.server.http.monitoring.health"
+_STOPPING: Final = "coord.model.stopping"
+_TESTS: Final = "coord.model.voter_tests"
+
+MUTANTS: Final = (
+    one(
+        "lag-from-own-commit",
+        (0,),
+        "a server compares itself with the leader's commit index, not with its own",
+        "coord.node.node",
+        "self.lag_meter.answered(read_id, index, ",
+        "self.lag_meter.answered(read_id, self.raft.commit, ",
+        "rolling-restarts",
+    ),
+    one(
+        "ready-for-ever",
+        (0,),
+        "evidence that a server has caught up expires",
+        "coord.model.lag",
+        "applied_ms is not None and now_ms <= self._proven_until_ms,",
+        "not self._is_since_start,",
+        "rolling-restarts",
+    ),
+    one(
+        "answering-voter-counts",
+        (0,),
+        "the fault tolerance counts only voters that have caught up",
+        _DIAGNOSIS,
+        "it.joining, it.id in found.ready)",
+        "it.joining, True)",
+        "rolling-restarts",
+    ),
+    one(
+        "old-release-counts",
+        (0,),
+        "a server that reports no lag is judged by its position",
+        "coord.model.caught_up",
+        "if view.lag else view.applied >= _commit_for(view, up))",
+        "if view.lag else True)",
+        "rolling-restarts",
+    ),
+    one(
+        "unconnected-voters-count",
+        (0,),
+        "the voters that count could elect a leader among themselves",
+        _DIAGNOSIS,
+        "ready = holding - one_end(list(apart), voters, leader) - ",
+        "ready = holding - ",
+        "partial-restarts",
+    ),
+    one(
+        "full-disk-is-ready",
+        (0,),
+        "a server that lacks space cannot stand in for one that has it",
+        _HEALTH,
+        "not is_stuck and not is_short_alone(shortage, refusal)",
+        "not is_stuck",
+        "rolling-restarts",
+    ),
+    one(
+        "links-are-not-tested",
+        (0,),
+        "the voters that count exchange large messages",
+        _TESTS,
+        'if not (speeds := told.get("speeds")):',
+        "if not (speeds := None):",
+        "hidden-black-hole",
+    ),
+    one(
+        "disks-are-not-tested",
+        (0,),
+        "the voters that count can sync, also in an idle cluster",
+        _TESTS,
+        "if shortage.cause is Cause.DISK:",
+        "if True:",
+        "hidden-stuck-disk",
+    ),
+    one(
+        "old-link-test-counts",
+        (0,),
+        "a wait believes only the tests of a link that are newer than its start",
+        _STOPPING,
+        "return max(probe.lag_limit_ms, (link and link.age_ms) or 0)",
+        "return 0",
+        "hidden-black-hole",
+    ),
+    one(
+        "old-disk-test-counts",
+        (0,),
+        "a wait believes only the tests of a disk that are newer than its start",
+        _STOPPING,
+        "(probe.tests.sync_age_ms or 0) <= now_ms - self._began_ms",
+        "True",
+        "hidden-stuck-disk",
+    ),
+)

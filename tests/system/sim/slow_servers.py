@@ -1,0 +1,384 @@
+"""Scenarios with slow servers that drawn plans do not cover, most of all those in which the leader
+must stay. Each takes a seed and raises InvariantViolation if it fails, so that
+``tests.system.mutants`` can use it too."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from itertools import combinations
+from typing import Any, Final
+
+from coord.model import requests as rq
+from coord.raft.violation import require
+from tests.system.sim import minority, programs
+from tests.system.sim.checkers import judge
+from tests.system.sim.chores import Setup
+from tests.system.sim.clients import SimClient
+from tests.system.sim.cluster import Cluster
+from tests.system.sim.degrading import degrade, repair
+from tests.system.sim.engine.kernel import US_PER_S
+from tests.system.sim.library import LibraryClient
+from tests.system.sim.member import Member
+from tests.system.sim.plan import Degradation, Knobs, Plan
+from tests.system.sim.service import EXPIRY_S, Client, Service, production_plan, serving
+from tests.system.sim.zk_client import ZkClient
+
+SEED: Final = 1
+"""The seed with which the tests run each scenario, with and without a planted bug."""
+MBIT: Final = 125_000
+"""1 Mbit/s, in bytes per second."""
+LARGE: Final = 520_000
+EXCUSED_S: Final = 30
+"""The most by which a slow server may delay the expiry of a session."""
+WATCHED_S: Final = 20
+"""How long a leader must stay: twice the longest time in which a slow one must be replaced."""
+
+UPLINK: Final = Degradation("bandwidth", 2 * MBIT, "out", large_bytes=LARGE)
+LATENCY: Final = Degradation("latency", 100)
+SLOW_DISK: Final = Degradation("slow-disk", 250)
+STUCK_DISK: Final = Degradation("stuck-disk")
+CPU: Final = Degradation("cpu", 10)
+FAULTS: Final = {
+    "uplink": UPLINK,
+    "narrow-uplink": replace(UPLINK, amount=MBIT),
+    "downlink": replace(UPLINK, direction="in"),
+    "latency": LATENCY,
+    "loss": Degradation("loss", 20),
+    "mtu": Degradation("mtu", large_bytes=64_000),
+    "slow-disk": SLOW_DISK,
+    "stuck-disk": STUCK_DISK,
+    "cpu": CPU,
+}
+
+
+@contextmanager
+def _service(plan: Plan, **settings: Any) -> Iterator[Service]:
+    cluster = Cluster(plan)
+    cluster.settings = settings
+    with serving(cluster) as service:
+        yield service
+    _judge(cluster)
+
+
+def _judge(cluster: Cluster) -> None:
+    cluster.history.over_us = cluster.kernel.now_us
+    problems = judge(cluster.history)
+    assert not problems, problems
+
+
+def _transfer(service: Service, to: Member) -> None:
+    service.allow_elections(1)
+    service.cluster.operator.ask(service.leader.id, rq.TRANSFER, {"to": to.id}, lambda _reply: None)
+    service.wait(lambda: to.leads, 2, "transfer-succeeds")
+    service.allow_elections(0)
+
+
+def slow_minority(how: Degradation, seed: int) -> None:
+    """The phase of the drawn plans, for one given fault."""
+    cluster = Cluster(production_plan(seed, how.voters))
+    minority.run(cluster, how)
+    _judge(cluster)
+
+
+def all_servers(how: Degradation, seed: int, *, under_load: bool = True) -> None:
+    """All servers have the same fault, so no other leader would do better. The fault begins either
+    under load or some time before it."""
+    with _service(production_plan(seed, how.voters)) as service:
+        members = service.cluster.running()
+        if under_load:
+            service.add_load(members, how.large_bytes)
+        service.pass_s(service.stream.uniform(1, 5))
+        if how.one_link:
+            for one, two in combinations(members, 2):
+                degrade(service.cluster, one, how, two)
+        else:
+            for member in members:
+                degrade(service.cluster, member, how)
+                service.kernel.run_until(service.kernel.now_us + service.stream.randrange(100_000))
+        if not under_load:
+            service.pass_s(10)
+            service.add_load(members)
+            service.add_writer(LibraryClient, members, how.large_bytes)
+        service.pass_s(WATCHED_S)
+        require(
+            any(it.served_us > service.kernel.now_us - 15 * US_PER_S for it in service.writers),
+            "writes-resume",
+            service.cluster.describe(),
+        )
+
+
+def refused_clients(seed: int) -> None:
+    """All links have 1 Mbit/s, and each large write holds up the acknowledgements of heartbeats for
+    seconds. Followers refuse their ZooKeeper clients meanwhile, but no session expires."""
+    with _service(production_plan(seed)) as service:
+        leader, followers = service.leader, service.followers
+        for _ in range(4):
+            service.add_idlers(followers)
+            service.pass_s(0.3)
+        service.add_writer(LibraryClient, [leader], 1_000_000, think_ms=3_000)
+        for one, two in combinations(service.cluster.running(), 2):
+            degrade(service.cluster, one, Degradation("bandwidth", MBIT), two)
+        service.pass_s(2 * WATCHED_S)
+
+
+def unconfirmed_leader(seed: int) -> None:
+    """All links have 1 Mbit/s, and the leader refuses its own ZooKeeper client while a large write
+    keeps the followers from confirming it. The client waits longer than its timeout to retry, as
+    clients that back off do, and its session is still there."""
+    with _service(production_plan(seed)) as service:
+        _, refused = service.add_idlers([service.leader])
+        service.pass_s(2)
+        for one, two in combinations(service.cluster.running(), 2):
+            degrade(service.cluster, one, Degradation("bandwidth", MBIT), two)
+        _refuse(service, refused, service.leader)
+
+
+def cut_off_follower(seed: int) -> None:
+    """The same for the client of one follower, whose downlink has 1 Mbit/s."""
+    with _service(production_plan(seed)) as service:
+        follower = service.followers[0]
+        _, refused = service.add_idlers([follower])
+        service.pass_s(2)
+        degrade(service.cluster, follower, Degradation("bandwidth", MBIT, "in"))
+        _refuse(service, refused, follower)
+
+
+def _refuse(service: Service, client: Client, server: Member) -> None:
+    writer = service.add_writer(LibraryClient, [service.leader], 1_000_000)
+    service.wait(lambda: server.node.liveness.is_cut_off, 3, "cut-off")
+    writer.stopping = True
+    client.process.pause()
+    service.pass_s(6.5)
+    client.process.resume()
+    service.pass_s(10)
+
+
+def unheard_follower(seed: int) -> None:
+    """The leader stops hearing one follower, which still reaches the other. That follower's client
+    keeps its session while the handover is pending, which here it remains."""
+    with _service(production_plan(seed), auto_transfer=False) as service:
+        leader, follower = service.leader, service.followers[0]
+        service.add_mortal(follower)
+        service.pass_s(2)
+        degrade(service.cluster, leader, Degradation("mtu", direction="in"), follower)
+        service.pass_s(WATCHED_S)
+
+
+def frozen_host(seed: int) -> None:
+    """A follower freezes, and its client dies with it. The other follower's last report still shows
+    a good link to it, which must not delay the end of the session."""
+    with _service(production_plan(seed)) as service:
+        follower = service.followers[0]
+        for _ in range(3):
+            mortal = service.add_mortal(follower)
+            service.pass_s(service.stream.uniform(2, 4))
+            service.kill(mortal)
+            follower.process.pause()
+            service.pass_s(EXPIRY_S)
+            follower.process.resume()
+            service.pass_s(5)
+
+
+def unknown_dead_client(seed: int) -> None:
+    """A client dies just before a slow leader is replaced. The former leader remains too slow to
+    report its clients, but it delays the end of that session only for a limited time."""
+    with _service(production_plan(seed)) as service:
+        leader, followers = service.leader, service.followers
+        service.add_load(followers, 64_000)
+        mortal = service.add_mortal(followers[0])
+        service.pass_s(2)
+        service.allow_elections(1)
+        degrade(service.cluster, leader, Degradation("bandwidth", MBIT // 2))
+        delay_s = minority.LINK_BOUND_S + EXCUSED_S
+        service.kill(mortal, delay_s)
+        service.pass_s(EXPIRY_S + delay_s)
+
+
+def full_load(seed: int) -> None:
+    """Clients write without a pause, and fill the leader's uplink of 100 Mbit/s. The followers have
+    the same uplinks, but theirs are idle."""
+    with _service(production_plan(seed)) as service:
+        members = service.cluster.running()
+        for member in members:
+            degrade(service.cluster, member, replace(UPLINK, amount=100 * MBIT))
+        service.add_load(members)
+        for kind in (LibraryClient, ZkClient) * 2:
+            service.add_writer(kind, members, LARGE, think_ms=0)
+        service.pass_s(8)
+
+
+def snapshot_transfer(seed: int) -> None:
+    """A snapshot fills the leader's uplink for a long time. All uplinks have 2 Mbit/s."""
+    knobs = Knobs(log_entries_kept=1, history_entries=1, checkpoint_entries=64)
+    with _service(replace(production_plan(seed), knobs=knobs)) as service:
+        cluster, leader, (near, far) = service.cluster, service.leader, service.followers
+        service.add_load([leader, near])
+        far.process.crash()
+        values = Setup(
+            [programs.create(f"/{n}", service.stream.randbytes(LARGE)) for n in range(8)]
+        )
+        filler = SimClient(cluster.network, "filler", 3, values, cluster.history)
+        filler.start()
+        service.wait(lambda: values.done == 8, 5, "writes-resume")
+        for _ in range(2):  # A log is compacted up to the older of two snapshots.
+            service.pass_s(1)
+            leader.node.housekeeping.take_snapshot(lambda _outcome: None)
+        service.pass_s(1)
+        far.start()
+        service.wait(lambda: far.node is not None, 1, "start")
+        for member in cluster.running():
+            degrade(cluster, member, UPLINK)
+        within_s = 1.5 * 8 * LARGE / UPLINK.amount
+        installs = far.node.driver.snapshots
+        service.wait(lambda: installs.installed > 0, within_s, "slow-follower-catches-up")
+
+
+def operators_choice(how: Degradation, seed: int) -> None:
+    """An operator moves leadership to a distant server. It stays there until a real fault."""
+    with _service(production_plan(seed)) as service:
+        distant = service.followers[0]
+        degrade(service.cluster, distant, Degradation("latency", 40))
+        service.add_load(service.others([distant]))
+        service.pass_s(5)
+        _transfer(service, distant)
+        service.pass_s(2 * WATCHED_S)
+        service.allow_elections(2)
+        degrade(service.cluster, distant, how)
+        if how.large_bytes:
+            service.add_writer(LibraryClient, service.others([distant]), how.large_bytes)
+        service.require_normal(minority.bound_s(how))
+
+
+def choice_beside_a_slow_voter(seed: int) -> None:
+    """The delays of a third server are not among those that the operator has accepted."""
+    with _service(production_plan(seed)) as service:
+        chosen, slow = service.followers
+        service.add_load(service.others([chosen, slow]) * 2)
+        degrade(service.cluster, slow, LATENCY)
+        service.pass_s(5)
+        _transfer(service, chosen)
+        repair(service.cluster)
+        service.pass_s(5)
+        service.allow_elections(2)
+        degrade(service.cluster, chosen, CPU)
+        service.require_normal(minority.SERVER_BOUND_S)
+
+
+def handover_off(how: Degradation, seed: int) -> None:
+    """With ``auto_transfer`` off a slow leader stays, but one that cannot commit still leaves."""
+    with _service(production_plan(seed), auto_transfer=False) as service:
+        leader = service.leader
+        service.add_load(service.followers)
+        service.pass_s(2)
+        degrade(service.cluster, leader, how)
+        service.pass_s(WATCHED_S)
+        service.allow_elections(1)
+        degrade(service.cluster, leader, STUCK_DISK)
+        service.require_normal(minority.LINK_BOUND_S)
+        require(not leader.leads, "sick-leader-leaves", service.cluster.describe())
+
+
+def stuck_with_handover_off(seed: int) -> None:
+    """With ``auto_transfer`` off, a leader still leaves if its uplink keeps it from committing."""
+    with _service(production_plan(seed), auto_transfer=False) as service:
+        service.add_load(service.followers, LARGE)
+        service.allow_elections(1)
+        degrade(service.cluster, service.leader, replace(UPLINK, amount=MBIT))
+        service.require_normal(minority.LINK_BOUND_S)
+
+
+def slow_successor(seed: int) -> None:
+    """Of five voters, the leader is slow, and so is the one that would campaign first."""
+    with _service(production_plan(seed, 5)) as service:
+        slow = [service.leader, min(service.followers, key=lambda it: it.id)]
+        service.add_load(service.others(slow), LARGE)
+        service.allow_elections(1)
+        for member in slow:
+            degrade(service.cluster, member, UPLINK)
+        service.require_normal(minority.LINK_BOUND_S)
+
+
+def two_faults(first: Degradation, second: Degradation, seed: int) -> None:
+    """The leader becomes slow, and 15 s later its successor does. With three voters, the first
+    fault has ended by then. The first handover helped, so it must not delay the second."""
+    with _service(production_plan(seed, first.voters)) as service:
+        cluster = service.cluster
+        service.add_load(service.followers, first.large_bytes or second.large_bytes)
+        service.pass_s(service.stream.uniform(1, 5))
+        slow: list[Member] = []
+        for how in (first, second):
+            slow.append(service.leader)
+            service.move_clients(service.others(slow))
+            service.pass_s(0.5)
+            began_us = service.kernel.now_us
+            service.allow_elections(2)
+            degrade(cluster, slow[-1], how)
+            service.require_normal(minority.bound_s(how))
+            if first.voters == 3:
+                repair(cluster)
+                slow.clear()
+            service.pass_s(14.5 - (service.kernel.now_us - began_us) / US_PER_S)
+
+
+def slow_role(how: Degradation, seed: int) -> None:
+    """Whichever server leads is slow, as if the leader's work exceeded its quota. Handing over does
+    not help, so it becomes rare."""
+    with _service(production_plan(seed)) as service:
+        service.add_load(service.cluster.running())
+        service.allow_elections(4)
+        end_us, slow = service.kernel.now_us + 150 * US_PER_S, None
+        while service.kernel.now_us < end_us:
+            if service.leader is not slow:
+                slow = service.leader
+                repair(service.cluster)
+                degrade(service.cluster, slow, how)
+            service.pass_s(0.25)
+
+
+_LINKS: Final = Degradation("bandwidth", 2 * MBIT, one_link=True, large_bytes=LARGE)
+_EVERYWHERE: Final = {
+    "links": _LINKS,
+    "uplinks": UPLINK,
+    "latency": LATENCY,
+    "distant-and-large": replace(LATENCY, large_bytes=LARGE),
+    "cpu": CPU,
+    "disks": SLOW_DISK,
+}
+_DEAD_LEADER: Final = replace(SLOW_DISK, leader=False, leader_dies=True)
+
+SCENARIOS: Final[dict[str, Callable[[int], None]]] = {
+    **{f"leader-{name}": partial(slow_minority, how) for name, how in FAULTS.items()},
+    **{
+        f"follower-{name}": partial(slow_minority, replace(how, leader=False))
+        for name, how in FAULTS.items()
+    },
+    "one-link-latency": partial(slow_minority, replace(LATENCY, one_link=True)),
+    "one-link-bandwidth": partial(slow_minority, _LINKS),
+    "two-of-five": partial(slow_minority, replace(UPLINK, voters=5, servers=2)),
+    "dead-leader-slow-disk": partial(slow_minority, replace(_DEAD_LEADER, amount=850)),
+    "dead-leader-slower-disk": partial(slow_minority, replace(_DEAD_LEADER, amount=3_000)),
+    **{f"all-{name}": partial(all_servers, how) for name, how in _EVERYWHERE.items()},
+    "all-links-before-load": partial(all_servers, _LINKS, under_load=False),
+    "refused-clients": refused_clients,
+    "unconfirmed-leader": unconfirmed_leader,
+    "cut-off-follower": cut_off_follower,
+    "unheard-follower": unheard_follower,
+    "frozen-host": frozen_host,
+    "unknown-dead-client": unknown_dead_client,
+    "full-load": full_load,
+    "snapshot-transfer": snapshot_transfer,
+    "operators-choice-disk": partial(operators_choice, replace(SLOW_DISK, amount=850)),
+    "operators-choice-uplink": partial(operators_choice, UPLINK),
+    "operators-choice-latency": partial(operators_choice, Degradation("latency", 250)),
+    "choice-beside-a-slow-voter": choice_beside_a_slow_voter,
+    "handover-off-latency": partial(handover_off, LATENCY),
+    "handover-off-cpu": partial(handover_off, CPU),
+    "handover-off-stuck": stuck_with_handover_off,
+    "slow-successor": slow_successor,
+    "two-faults": partial(two_faults, replace(UPLINK, amount=MBIT, large_bytes=64_000), CPU),
+    "two-faults-of-five": partial(two_faults, replace(CPU, voters=5), LATENCY),
+    "slow-role": partial(slow_role, CPU),
+}

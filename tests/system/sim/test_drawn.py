@@ -1,0 +1,82 @@
+"""Tests of the plans that Hypothesis generates. A plan is everything that determines one simulated
+run. These tests run the same plans every time, whereas ``make sim`` generates new ones."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+from hypothesis import HealthCheck, Phase, given, settings
+
+from tests.system.sim import drawn
+from tests.system.sim.keeping import report
+from tests.system.sim.plan import Plan, from_json, to_json
+from tests.system.sim.run import Result, run_plan
+from tests.system.sim.strategies import plans
+
+pytestmark = pytest.mark.long
+
+EXAMPLES: Final = 25
+"""The number of plans to run. It is small because each simulates a whole cluster."""
+
+_settings = settings(
+    deadline=None,
+    derandomize=True,
+    max_examples=EXAMPLES,
+    phases=(Phase.explicit, Phase.generate, Phase.shrink),
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
+)
+
+
+@pytest.mark.simulation
+@pytest.mark.timeout(600)
+@_settings
+@given(plans())
+def test_drawn_plans_hold(plan: Plan) -> None:
+    """No generated plan violates an invariant or a checker's rule."""
+    result = run_plan(plan)
+
+    assert not result.problems, report(result)
+
+
+@settings(max_examples=50, deadline=None)
+@given(plans())
+def test_a_plan_survives_its_file(plan: Plan) -> None:
+    """A generated plan is unchanged by a round trip through JSON, so a failure can be replayed."""
+    assert from_json(to_json(plan)) == plan
+
+
+def _breaks_if_struck_twice(plan: Plan) -> Result:
+    broken = ["InvariantViolation: commit-monotonic: 2 → 1"]
+    return Result(plan, broken if len(plan.faults) > 1 else [])
+
+
+def test_every_night_draws_other_plans() -> None:
+    """The nightly search runs the requested number of plans, and its seed determines them.
+    Different seeds share only a few plans."""
+    nights: list[list[str]] = [[], [], []]
+
+    for seed, night in zip((1, 2, 1), nights, strict=True):
+
+        def run(plan: Plan, night: list[str] = night) -> Result:
+            night.append(to_json(plan))
+            return Result(plan)
+
+        assert drawn.look(seed, 20, run).runs == 20
+
+    assert len(set(nights[0]) - set(nights[1])) > 10
+    assert nights[0] == nights[2]
+
+
+def test_a_nights_failure_is_shrunk() -> None:
+    """The nightly search stops at the first failure and also reports the shrunk plan."""
+    tally = drawn.look(1, 100, _breaks_if_struck_twice)
+
+    first, smallest = tally.failed
+    assert tally.runs < 100
+    assert len(first.plan.faults) > len(smallest.plan.faults) == 2
+
+
+def test_a_night_ends_in_time() -> None:
+    """The nightly search starts no plan after its time limit."""
+    assert drawn.look(1, 100, _breaks_if_struck_twice, seconds_max=0).runs == 0

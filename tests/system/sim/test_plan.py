@@ -1,0 +1,161 @@
+"""Tests of plans, which describe a simulation run's cluster, clients and faults.
+
+Plans survive serialization, and their generator covers every fault and setting.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+import pytest
+from hypothesis import find, given
+
+from coord.model.features import FEATURE_LEVEL
+from tests.system.sim.drawing import LARGE, TINY, draw, draw_at_level_1, draw_usual
+from tests.system.sim.engine.kernel import US_PER_MS
+from tests.system.sim.faults import TABLE
+from tests.system.sim.phases import IN_PHASE
+from tests.system.sim.plan import (
+    DIRECTED,
+    DIRECTED_PHASES,
+    FAULTS,
+    LEVEL_2_FAULTS,
+    LEVEL_2_PROGRAMS,
+    LINK_FAULTS,
+    MORE_FAULTS,
+    MORE_PROGRAMS,
+    PHASES,
+    ROLES,
+    Fault,
+    Knobs,
+    Plan,
+    from_dict,
+    from_json,
+    to_json,
+)
+from tests.system.sim.strategies import number
+
+SEEDS: Final = range(200)
+DELAYS_TO_BE_SERVED: Final = 10
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2])
+def test_a_plan_goes_to_json_and_back(seed: int) -> None:
+    """A plan is unchanged by a round trip through JSON, and missing fields get their defaults."""
+    plan = draw(seed)
+
+    assert from_json(to_json(plan)) == plan
+    assert from_dict({"seed": 7}) == Plan(7)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        {"seed": 1, "weeks": 2},
+        {"seed": 1, "faults": [{"at_ms": 1, "kind": "meteor"}]},
+        {"seed": 1, "faults": [{"at_ms": 1, "kind": "kill", "phase": "of the moon"}]},
+        {"seed": 1, "knobs": {"volume": 11}},
+    ],
+)
+def test_what_no_plan_has_is_refused(data: dict[str, object]) -> None:
+    """A plan with an unknown field, fault, phase or setting is refused instead of being misread."""
+    with pytest.raises(ValueError, match="no"):
+        from_json(json.dumps(data))
+
+
+def test_every_kind_role_and_phase_is_drawn_and_done() -> None:
+    """Every kind of fault is implemented, as is every phase (a moment that a fault can wait for).
+    The seeds draw every kind, phase and target role, except those reserved for targeted tests."""
+    faults = [fault for seed in SEEDS for fault in draw(seed).faults]
+
+    drawn = {*FAULTS, *MORE_FAULTS, *LEVEL_2_FAULTS, *LINK_FAULTS}
+    assert set(TABLE) == {*drawn, *DIRECTED}
+    assert {fault.kind for fault in faults} == drawn
+    assert {fault.who for fault in faults} == set(ROLES)
+    assert {fault.phase for fault in faults} == set(PHASES)
+    assert {*PHASES, *DIRECTED_PHASES} == {"", *IN_PHASE}
+
+
+def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
+    """Each setting is lowered in some plans and keeps its default in others."""
+    drawn = [draw(seed).knobs for seed in SEEDS]
+
+    for name in (*TINY, *LARGE):
+        values = {getattr(knobs, name) for knobs in drawn}
+        assert getattr(Knobs(), name) in values, name
+        assert len(values) > 1, name
+
+
+def test_what_few_runs_have_changes_nothing_else() -> None:
+    """The optional workloads and faults that ``draw_at_level_1`` adds to some base plans
+    (``draw_usual``) come from fixed lists, and leave the base plan's workloads unchanged."""
+    more = [seed for seed in SEEDS if draw_at_level_1(seed) != draw_usual(seed)]
+
+    assert len(SEEDS) // 4 < len(more) < len(SEEDS)
+    for seed in SEEDS:
+        plan, usual = draw_at_level_1(seed), draw_usual(seed)
+        plan.programs = tuple(name for name in plan.programs if name not in MORE_PROGRAMS)
+        left = [fault for fault in plan.faults if fault not in usual.faults]
+        assert plan.programs == usual.programs
+        assert {fault.kind for fault in left} <= {*MORE_FAULTS, "isolate", "one-way", "add"}
+
+
+def test_most_plans_test_the_current_level() -> None:
+    """Most plans start at the current feature level, run that level's workloads, and lower the
+    thresholds above which a request counts as large. Most have an observer. Some start at level
+    1."""
+    plans = [draw(seed) for seed in SEEDS]
+    current = [plan for plan in plans if plan.level == FEATURE_LEVEL]
+    half = len(plans) // 2
+
+    assert half < len(current) < len(plans)
+    assert sum(plan.observers > 0 for plan in plans) > half
+    for name in LEVEL_2_PROGRAMS:
+        assert sum(name in plan.programs[: plan.clients] for plan in current) > half, name
+    for name in LARGE:
+        assert sum(getattr(plan.knobs, name) > 0 for plan in current) > half, name
+
+
+def test_zookeeper_reads_are_linearizable_in_some_plans() -> None:
+    """Most plans keep the default, and some combine the setting with read-only mode."""
+    plans = [plan for plan in map(draw, SEEDS) if plan.zookeeper_every]
+    chosen = [plan for plan in plans if plan.linearizable_reads]
+
+    assert 0 < len(chosen) < len(plans) // 2
+    assert any(plan.read_only for plan in chosen)
+
+
+def test_most_clients_wait_until_they_can_have_been_served() -> None:
+    """In some plans, but under a fifth, clients time out so soon that they may leave a server
+    before it can reply."""
+    plans = [draw(seed) for seed in SEEDS]
+    hasty = [
+        plan
+        for plan in plans
+        if plan.patience_ms * US_PER_MS < DELAYS_TO_BE_SERVED * plan.network.delay_us_max
+    ]
+
+    assert 0 < len(hasty) < len(plans) // 5
+
+
+@given(number(5, 9), number(100, 100_000))
+def test_numbers_by_digits_are_in_their_range(narrow: int, wide: int) -> None:
+    """The ``number`` strategy stays within its bounds, both of which are inclusive."""
+    assert 5 <= narrow <= 9
+    assert 100 <= wide <= 100_000
+
+
+def test_numbers_by_digits_shrink_to_the_least_and_reach_the_greatest() -> None:
+    """The ``number`` strategy shrinks towards its lower bound and can reach its upper bound."""
+    assert find(number(5, 9), lambda value: value > 0) == 5
+    assert find(number(5, 9), lambda value: value == 9) == 9
+    assert find(number(100, 100_000), lambda value: value > 300) in range(301, 400)
+
+
+def test_a_fault_is_a_value() -> None:
+    """Faults with equal fields are equal and have the same hash."""
+    one, other = Fault(1, "kill", pick=3), Fault(1, "kill", pick=3)
+
+    assert one == other
+    assert len({one, other}) == 1

@@ -1,0 +1,215 @@
+"""Checks what servers say about their health against what the simulated cluster can do."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from coord.model import requests as rq
+from coord.model.diagnosis import diagnose, seats_of
+from coord.model.fault_tolerance import removed, strength
+from coord.model.features import FEATURE_LEVEL
+from coord.model.status_views import NodeView
+from coord.node.access import NodeAccess
+from coord.server.http.monitoring import health, metrics
+from tests.system.sim import rolling
+from tests.system.sim.cluster import Cluster
+from tests.system.sim.engine.kernel import US_PER_S
+from tests.system.sim.plan import Knobs, Plan
+from tests.system.sim.tuned import in_force
+
+pytestmark = pytest.mark.simulation
+
+
+def pass_s(cluster, seconds):
+    cluster.kernel.run_until(cluster.kernel.now_us + int(seconds * US_PER_S))
+
+
+def views(cluster):
+    return [NodeView.of_status("", it.node.statistics().as_dict()) for it in cluster.running()]
+
+
+def unready(cluster):
+    ready = {it.id for it in cluster.running() if health.report(NodeAccess(it.node))["ready"]}
+    return cluster.members.keys() - ready
+
+
+def positive(member, metric):
+    """The servers in the labels of a metric whose values are above zero."""
+    text = metrics.make_exposition(NodeAccess(member.node))().decode()
+    return {int(it) for it in re.findall(rf'coord_{metric}{{\w+="(\d)"}} [1-9]', text)}
+
+
+@pytest.fixture
+def cluster():
+    plan = Plan(1, level=FEATURE_LEVEL, clients=0, knobs=Knobs(log_entries_kept=1))
+    with in_force(plan):
+        made = Cluster(plan)
+        made.prepare()
+        assert rolling.poll(made, lambda: not unready(made), US_PER_S)
+        yield made
+        made.close()
+
+
+def returns_with(cluster, handicap):
+    """Restart a follower, which needs a snapshot, with the handicap. Returns the follower."""
+    follower = next(it for it in cluster.running() if not it.leads)
+    restart = rolling.RollingRestart(cluster)
+    restart.start_writing()
+    follower.process.crash()
+    restart.miss_writes(compacts=True)
+    restart.handicap(follower, handicap)
+    follower.start()
+    return follower
+
+
+@pytest.mark.parametrize("handicap", ["no-snapshots", "black-hole"])
+def test_a_follower_that_cannot_catch_up_never_counts(cluster, handicap):
+    """It was ready for ever, and the status advised waiting for it."""
+    follower = returns_with(cluster, handicap)
+
+    assert not rolling.poll(cluster, lambda: follower.id not in unready(cluster), 15 * US_PER_S)
+    found, seats = diagnose(views(cluster)), seats_of(views(cluster))
+    assert found.headline == f"server {follower.id} is behind: do not stop another server"
+    assert "entries behind" in found.reasons[-2]
+    assert "has not advanced" in found.reasons[-2]
+    assert ("cannot store the leader's" in found.reasons[-2]) is (handicap == "no-snapshots")
+    assert strength(seats).describe().endswith("1 not ready: survives 0 further failures")
+    assert [it.id for it in seats if not removed(seats, it.id).fatal] == [follower.id]
+
+    cluster.repair()
+    assert rolling.poll(cluster, lambda: diagnose(views(cluster)).healthy, 10 * US_PER_S)
+
+
+@pytest.mark.parametrize("handicap", ["no-snapshots", "black-hole"])
+def test_the_status_explains_an_outage_that_a_stranded_follower_causes(cluster, handicap):
+    """It alternated between "serving" and "an election is in progress", while no write passed."""
+    stranded = returns_with(cluster, handicap)
+    cluster.kernel.run_until(cluster.kernel.now_us + US_PER_S)
+    stopped = next(it for it in cluster.running() if not it.leads and it is not stranded)
+    stopped.process.crash()
+    cluster.kernel.run_until(cluster.kernel.now_us + 6 * US_PER_S)
+
+    for _ in range(30):
+        cluster.kernel.run_until(cluster.kernel.now_us + rolling.POLL_US)
+        found = diagnose(views(cluster), believe_links=True)
+        assert not found.serving
+        assert found.headline.startswith("writes are stopped")
+        assert f"server {stranded.id} is " in found.reasons[-1]
+        assert found.advice[0].startswith(f"start server {stopped.id}")
+
+    stopped.start()
+    assert rolling.poll(cluster, lambda: diagnose(views(cluster)).serving, 5 * US_PER_S)
+
+
+def test_a_full_disk_counts_only_while_writes_are_refused_anyway(cluster):
+    """Stopping another server made the cluster refuse writes. But deletes need a quorum too."""
+    follower = returns_with(cluster, "full-disk")
+    cluster.kernel.run_until(cluster.kernel.now_us + 2 * US_PER_S)
+
+    assert follower.node.lag().is_caught_up
+    assert unready(cluster) == {follower.id}
+    assert strength(seats_of(views(cluster))).survives == 0
+
+    for member in cluster.running():
+        member.disk.free_bytes = 0
+        member.store.space.look()
+    assert rolling.poll(cluster, lambda: not unready(cluster), 5 * US_PER_S)
+
+
+def test_a_slow_follower_is_ready_only_once_it_has_the_data(cluster):
+    """It was ready as soon as it heard the leader. Its snapshot's bytes count as progress."""
+    follower = returns_with(cluster, "")
+    for other in cluster.members.values():
+        cluster.network.throttle(other.process.name, follower.process.name, 15_000)
+    commit, told = cluster.committed(), set()
+
+    def is_ready():
+        found = diagnose(views(cluster))
+        told.update((found.headline, *found.reasons, *found.advice))
+        return follower.id not in unready(cluster)
+
+    cluster.kernel.run_until(cluster.kernel.now_us + US_PER_S)
+    assert rolling.poll(cluster, is_ready, 60 * US_PER_S)
+    assert follower.node.raft.applied_index >= commit
+    assert f"server {follower.id} is behind: do not stop another server" in told
+    assert [it for it in told if it.endswith("% of a snapshot")]
+    assert not [it for it in told if "not advancing" in it]
+
+
+def test_the_leader_refuses_a_removal_that_depends_on_a_stranded_follower(cluster):
+    """The follower answers heartbeats, so --force and ZooKeeper's reconfig stopped the cluster."""
+    stranded = returns_with(cluster, "no-snapshots")
+    cluster.kernel.run_until(cluster.kernel.now_us + US_PER_S)
+    leader = next(it for it in cluster.running() if it.leads)
+    (other,) = cluster.members.keys() - {stranded.id, leader.id}
+    replies = []
+
+    change = {"action": "remove", "id": other}
+    cluster.operator.ask(leader.id, rq.MEMBER_CHANGE, change, replies.append, replies.append)
+
+    assert rolling.poll(cluster, lambda: bool(replies), 5 * US_PER_S)
+    assert "too_few_alive" in str(replies[0])
+    assert len(leader.node.raft.membership.voters) == 3
+
+
+@pytest.mark.parametrize("fault", rolling.HIDDEN_FAULTS)
+@pytest.mark.parametrize("after_s", [1, 3, 5])
+def test_a_wait_notices_a_fault_that_began_just_before_it(cluster, fault, after_s):
+    """In an idle cluster, at any point between two tests. The status allowed a fatal stop."""
+    leader = next(it for it in cluster.running() if it.leads)
+    pass_s(cluster, after_s)
+    rolling.RollingRestart(cluster).hide(fault, leader, cluster.kernel.now_us + 30 * US_PER_S)
+
+    assert rolling.waits_allow(cluster, leader.id, 25_000) == (False, False)
+    found = diagnose(views(cluster))
+    assert strength(seats_of(views(cluster))).survives < 1
+    if fault == "followers-black-hole":
+        assert not unready(cluster)
+        assert "with a broken link between servers" in found.headline
+        follower = next(it for it in cluster.running() if it is not leader)
+        assert positive(follower, "peer_lost_tests") == set(cluster.members) - {
+            leader.id,
+            follower.id,
+        }
+    else:
+        assert unready(cluster) == cluster.members.keys() - found.ready != set()
+        assert "to sync its log" in found.reasons[0]
+        assert positive(leader, "voter_slow") == unready(cluster)
+
+    cluster.repair()
+    assert rolling.waits_allow(cluster, leader.id, 60_000)[0]
+
+
+def test_a_new_cluster_is_healthy_at_once_and_a_wait_takes_seconds(cluster):
+    assert rolling.poll(cluster, lambda: diagnose(views(cluster)).healthy, US_PER_S // 2)
+    began_us = cluster.kernel.now_us
+
+    assert rolling.waits_allow(cluster, 1) == (True, True)
+    assert cluster.kernel.now_us - began_us < 8 * US_PER_S
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_readiness_does_not_flap_under_full_load(nodes):
+    """Also not for a server of a release that reports only its position."""
+    plan = Plan(2, nodes=nodes, clients=3, depth=4, think_ms=0, programs=("counter", "sequence"))
+    plan.level = FEATURE_LEVEL
+    plan.network.delay_us_max, plan.disk.write_us_max = 60_000, 100_000
+    with in_force(plan):
+        cluster = Cluster(plan)
+        cluster.prepare()
+        cluster.restore_conditions()
+        assert rolling.poll(cluster, lambda: not unready(cluster), US_PER_S)
+        cluster.add_clients()
+        commit = cluster.committed()
+
+        def flaps():
+            running = [it.node for it in cluster.running()]
+            found = (diagnose(rolling.views(running, old)) for old in range(nodes + 1))
+            return unready(cluster) or not all(it.healthy for it in found)
+
+        cluster.kernel.run_until(cluster.kernel.now_us + 3 * US_PER_S)  # They have just started.
+        assert not rolling.poll(cluster, flaps, 8 * US_PER_S)
+        assert cluster.committed() > commit + 100
+        assert rolling.waits_allow(cluster, 1, limit_ms=0)[0]

@@ -1,0 +1,49 @@
+"""Tests with clocks that run at half to twice the true rate, far beyond the supported drift.
+
+The timing guarantees of sessions and locks may then fail. All other guarantees must still hold:
+operations are linearizable, a request takes effect once, and a fencing token protects guarded
+writes even if two clients believe that they hold the lock.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from tests.system.sim import keeping
+from tests.system.sim.cluster import Cluster
+from tests.system.sim.drawing import draw_wild
+from tests.system.sim.run import run_plan
+
+pytestmark = pytest.mark.long
+
+SEEDS: Final = range(1, 11)
+SEEDS_PER_TEST: Final = 5
+NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")
+"""The rules that are guaranteed only while clock drift is within its bound."""
+
+
+@pytest.mark.simulation
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
+def test_what_needs_no_clock_stands(first: int) -> None:
+    """With extreme drift, all invariants hold, as do all rules that do not depend on clocks."""
+    results = [run_plan(draw_wild(seed)) for seed in range(first, first + SEEDS_PER_TEST)]
+
+    failed = [keeping.report(result) for result in results if result.problems]
+    assert not failed, "\n\n".join(failed)
+
+
+def _claim(cluster: Cluster) -> None:
+    cluster.history.clocks_within_bounds = True
+
+
+@pytest.mark.simulation
+def test_what_needs_clocks_does_not() -> None:
+    """The drift is large enough to violate the rules in NEED_CLOCKS if the checkers are told to
+    apply them. It violates no other rule."""
+    results = [run_plan(draw_wild(seed), alter=_claim) for seed in SEEDS[:6]]
+
+    found = [problem for result in results for problem in result.problems]
+    assert found
+    assert all(problem.startswith(NEED_CLOCKS) for problem in found), found
