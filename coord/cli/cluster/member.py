@@ -33,7 +33,7 @@ dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Only show the effect on fault tolerance."
 )
 force_option = click.option(
-    "--force", is_flag=True, help="Proceed even if the cluster would lose its quorum."
+    "--force", is_flag=True, help="Skip the check of the quorum here. The leader still makes one."
 )
 
 
