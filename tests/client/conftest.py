@@ -24,6 +24,13 @@ def cluster(feature_level) -> MemoryCluster:
 
 
 @pytest.fixture
+def small_pages(cluster, monkeypatch):
+    """The client has to list children in pages of three."""
+    cluster.pages_only = True
+    monkeypatch.setattr("coord_client.client.PAGE_CHILDREN_MAX", 3)
+
+
+@pytest.fixture
 def for_hours(cluster):
     """Saves the server's idle ticks in a test that lasts for virtual hours."""
     cluster.keeps_time = False

@@ -18,7 +18,6 @@ from coord.model.errors import (
     NoNodeError,
     NotEmptyError,
     OperationTimeoutError,
-    TooLargeError,
     TransactionError,
 )
 from coord.model.limits import PINNED_LISTING_MS_MAX
@@ -95,15 +94,14 @@ async def test_sequential_names_come_back(cluster: MemoryCluster) -> None:
         assert names == ["/q/n-0000000000", "/q/n-0000000001"]
 
 
+@pytest.mark.usefixtures("small_pages")
 @in_virtual_time
-async def test_children_are_paged_inside(cluster: MemoryCluster, monkeypatch) -> None:
+async def test_children_are_paged_inside(cluster: MemoryCluster) -> None:
     """A listing longer than a page comes back whole; an expired page starts it again."""
-    monkeypatch.setattr("coord_client.client.PAGE_CHILDREN_MAX", 3)
     async with client_of(cluster) as client:
         await client.create("/d")
         await asyncio.gather(*(client.create(f"/d/{number}") for number in range(8)))
         cluster.received.clear()
-        cluster.refusals(rq.Children).append(TooLargeError("list it in pages"))
         delays_s = [PINNED_LISTING_MS_MAX / 1_000 + 0.1]
         cluster.request_delay_s = lambda request, _seq: (
             delays_s.pop() if delays_s and getattr(request, "after", "") else 0
@@ -114,6 +112,7 @@ async def test_children_are_paged_inside(cluster: MemoryCluster, monkeypatch) ->
         assert [page.after for page in pages] == ["", "2", "", "2", "5"]
 
 
+@pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 async def test_recursive_delete(cluster: MemoryCluster) -> None:
     """Everything below goes; without the flag a node with children stays."""

@@ -11,7 +11,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coord.model.errors import OperationTimeoutError
-from coord.model.limits import TICK_MS
 from coord_client import Client, Hold, Lock
 from coord_client.connection import Link
 from coord_client.hosts import Host
@@ -70,8 +69,10 @@ class Contender:
         self.is_mute = on and kind in {"mute", "both"}
         self.is_deaf = on and kind in {"deaf", "both"}
         for connection in self.connections:
+            recovers = connection.is_mute > self.is_mute or connection.is_deaf > self.is_deaf
             self._disturb(connection)
-            if on and kind in {"cut", "refuse"}:
+            # TCP never continues a stream from which bytes are missing.
+            if (on and kind in {"cut", "refuse"}) or (recovers and connection.has_gap):
                 connection.reset()
 
     async def work(self) -> None:
@@ -92,17 +93,11 @@ async def _outage(contender: Contender, kind: str, at_s: float, length_s: float)
     contender.fault(kind, on=False)
 
 
-async def _expire_without_grace(cluster: MemoryCluster) -> None:
+def _expire_without_grace(cluster: MemoryCluster, now_s: float) -> None:
     """The leader's grace period would hide a client that keeps its hold a little too long."""
-    while True:
-        with cluster.running() as node:
-            left_ms = {
-                session: deadline_ms - node.clock.monotonic_ms()
-                for session, deadline_ms in node.liveness.expiry.deadlines()
-            }
-        for session in [session for session, it in left_ms.items() if it < 0]:
+    for session, row in cluster.sessions.items():
+        if now_s - cluster.heard_s[session] >= row.timeout_ms / 1_000:
             cluster.expire(session)
-        await asyncio.sleep((max(0, min(left_ms.values(), default=0)) + TICK_MS) / 1_000)
 
 
 @settings(max_examples=40)
@@ -124,10 +119,10 @@ async def test_no_two_clients_believe_to_hold(
         asyncio.ensure_future(_outage(contenders[who], kind, at_s, length_s))
         for who, kind, at_s, length_s in plan
     ]
-    tasks.append(asyncio.ensure_future(_expire_without_grace(cluster)))
     grants = 0
     while loop.time() < 1_000 + END_S:
         await asyncio.sleep(0.02)
+        _expire_without_grace(cluster, loop.time())
         holding = [each for each in contenders if each.hold is not None and each.hold.is_held]
         assert len(holding) <= 1, "two clients believe to hold"
         if loop.time() < 1_000 + END_S - 12:

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import anyio
 import pytest
 
+from coord.model import requests as rq
 from coord_client import (
     Client,
     ConnectionState,
@@ -137,6 +138,7 @@ async def test_a_lifespan_can_await_its_cancelled_task(cluster, service, is_grou
         async with client_of(cluster) as other:
             await other.transaction().add(holds[0].guard()).commit()
     await until(lambda: not is_any_session_open(cluster))
+    assert sum(type(it) is rq.Close for it in cluster.applied) == 2, "neither session expired"
 
 
 async def abandon(step):

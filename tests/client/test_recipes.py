@@ -13,6 +13,7 @@ from coord.model.errors import (
     MisuseError,
     NoSpaceError,
     OperationTimeoutError,
+    SessionExpiredError,
     TransactionError,
 )
 from coord.model.features import LOCK_WAITER_LEVEL
@@ -76,6 +77,7 @@ async def test_token_is_the_revision_of_the_grant(cluster: MemoryCluster) -> Non
         assert hold.token > cluster.nodes["/other"].stat.mzxid
 
 
+@pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 async def test_contenders_are_served_in_order(cluster: MemoryCluster) -> None:
     """Ten waiting clients get the lock in the order they asked, one at a time."""
@@ -126,6 +128,20 @@ async def test_a_session_that_has_ended_is_no_obstacle(cluster: MemoryCluster) -
         cluster.expire_silently(client.session_id)
         member = await Group(client, "/group").join("one")
         await member.leave()
+
+
+@pytest.mark.parametrize("kind", [Create, Multi])
+@in_virtual_time
+async def test_a_write_that_is_refused_for_an_ended_session_is_no_obstacle(cluster, kind) -> None:
+    """The refusal can arrive before the notice that the session has ended."""
+    async with client_of(cluster) as client:
+        first = client.session_id
+        cluster.refusals(kind).append(SessionExpiredError("the session has ended"))
+        async with Lock(client, "/lock") as hold:
+            member = await Group(client, "/group").join("one")
+
+            assert (hold.is_held, member.is_member) == (True, True)
+            assert client.session_id != first
 
 
 @in_virtual_time

@@ -61,8 +61,12 @@ def test_a_simulated_crash_without_the_option_waits_for_the_timeout():
 @fast_in_virtual_time
 async def test_an_older_server_costs_one_warning_and_no_hold(cluster, caplog, monkeypatch):
     """Its handshake does not offer the period."""
-    info = Attachments._info
-    monkeypatch.setattr(Attachments, "_info", lambda self: info(self) | {"takeover": False})
+    current = Attachments._info
+
+    def older(self):
+        return {key: value for key, value in current(self).items() if key != "takeover"}
+
+    monkeypatch.setattr(Attachments, "_info", older)
     async with client_of(cluster, takeover_ms=200) as client, Lock(client, "/lock") as hold:
         for host in cluster.connect_string.split(","):
             cluster.kill(host)

@@ -245,6 +245,7 @@ async def test_list_and_watch_leaves_nothing_between(cluster: MemoryCluster) -> 
         stream.close()
 
 
+@pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 @pytest.mark.parametrize("values", [True, False])
 @pytest.mark.parametrize("recursive", [True, False])
@@ -281,6 +282,7 @@ async def test_large_subtree_is_listed_in_pages(
     assert {node.data for node in listing.nodes} == ({b"", b"x"} if values else {None})
 
 
+@pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 @pytest.mark.parametrize("values", [True, False])
 async def test_pages_leave_out_what_may_not_be_read(

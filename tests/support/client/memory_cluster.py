@@ -17,6 +17,7 @@ from typing import NamedTuple
 from coord.model import commands
 from coord.model import requests as rq
 from coord.model.acl import ALL, READ, Acl
+from coord.model.errors import SessionExpiredError, TooLargeError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.limits import JOURNAL_BLOCK_ENTRIES, TICK_MS
 from coord.model.operations import SEQUENCED
@@ -55,6 +56,8 @@ class MemoryCluster:
         """Every request that was not lost, as (xid, request, seq, acked)."""
         self.applied = []
         """Every write that entered the log, including those that failed there."""
+        self.heard_s: dict[int, float] = {}
+        """By session, the loop's time when its last request arrived."""
         self.down: set[str] = set()
         """The hosts that refuse new connections."""
         self.frozen: set[str] = set()
@@ -68,6 +71,8 @@ class MemoryCluster:
         self.request_delay_s = lambda _request, _seq: 0
         """How late a request reaches the server. Later ones may overtake it."""
         self.reply_delay_s = 0
+        self.pages_only = False
+        """Whether a listing of children is refused as too large unless it is paged."""
         self.before_request = lambda _request: None
         """Called just before the server reads each request."""
         self.before_multi = None
@@ -235,7 +240,10 @@ class MemoryCluster:
         self.frozen.add(host)
 
     def refusals(self, kind):
-        """The errors that answer the next requests of this type, in place of the server."""
+        """The errors that answer the next requests of this type, in place of the server.
+
+        A SessionExpiredError also expires the session, so it arrives before the server's notice.
+        """
         return self._refusals.setdefault(kind, deque())
 
 
@@ -251,6 +259,8 @@ class Connection(asyncio.Transport):
         """Whether what the client sends vanishes."""
         self.is_mute = False
         """Whether what the server sends vanishes."""
+        self.has_gap = False
+        """Whether anything has vanished in either of these ways."""
         self.cut_after = 0
         """The number of frames that reach the client before a reset, or 0 for no reset."""
         self._cluster = cluster
@@ -296,6 +306,7 @@ class Connection(asyncio.Transport):
 
     def _arrive(self, data):
         cluster = self._cluster
+        self.has_gap |= self.is_deaf
         if self._is_gone or self.is_deaf or self.host in cluster.frozen:
             return
         if self.conn.is_lost and self.is_mute:
@@ -321,7 +332,11 @@ class Connection(asyncio.Transport):
         # The server itself refuses the writes that follow a refused one, as out of sequence.
         is_refusable = is_next if is_write else request != IDENTIFY
         if is_refusable and (errors := cluster.refusals(type(request))):
-            self.send(self._codec.error(xid, cluster.revision, errors.popleft()))
+            self.send(self._codec.error(xid, cluster.revision, error := errors.popleft()))
+            if isinstance(error, SessionExpiredError):
+                cluster.expire(self.conn.session)
+        elif cluster.pages_only and type(request) is rq.Children and not request.limit:
+            self.send(self._codec.error(xid, cluster.revision, TooLargeError("list it in pages")))
         elif type(request) not in cluster.withheld:
             self._serve(item, is_next=is_next)
             if is_write and cluster.replies_to_lose:
@@ -339,6 +354,7 @@ class Connection(asyncio.Transport):
                 self._gateway.receive(self.conn, [item])
             if type(request) is rq.Ping and not cluster.keeps_time:
                 node.liveness.send_batch()
+        cluster.heard_s[self.conn.session] = self._loop.time()
         if is_next and self.conn.next_seq > seq:
             cluster.applied.append(request)
 
@@ -365,6 +381,7 @@ class Connection(asyncio.Transport):
 
     def _next(self):
         call = self._to_client.popleft()
+        self.has_gap |= self.is_mute
         if not self._is_gone and not self.is_mute:
             call()
 
