@@ -142,9 +142,8 @@ def digest(copy: Copy) -> str:
     if copy is PROFILED:
         state.update((ROOT / "bench/training.py").read_bytes())
     state.update(repr([groups(copy), sys.version, metadata.version("mypy")]).encode())
-    for folder in sorted(
-        {Path(*Path(file).parts[:2]) for files, _ in groups(copy) for file in files}
-    ):
+    paths = [Path(file).parts for files, _ in groups(copy) for file in files]
+    for folder in sorted({Path(*it[: 3 if it[1] == "system" else 2]) for it in paths}):
         for source in sorted((ROOT / folder).rglob("*.py")):
             state.update(f"{source.relative_to(ROOT)}\n".encode() + source.read_bytes())
     return state.hexdigest()

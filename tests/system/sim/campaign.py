@@ -26,7 +26,7 @@ from tests.system.sim.tally import Tally
 BLOCK: Final = 500
 FIRST_SEED: Final = 1_000_000
 """The seed at which a new ledger starts. Lower seeds are reserved for the tests."""
-DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/system/sim")
+DECISIVE: Final = ("coord", "client", "jepsen-lite", "tests/support", "tests/system/sim")
 """The directories whose code, together with the seed, determines a run."""
 FAILURES_MAX: Final = 1_000
 """The number of failed seeds at which ``search`` gives up. It exceeds BLOCK on purpose, so that
