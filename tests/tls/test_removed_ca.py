@@ -118,7 +118,7 @@ async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way)
             for action in end.do_handshake, lambda: end.write(b"x"), end.read:
                 while True:
                     try:
-                        action()
+                        result = action()
                         break
                     except ssl.SSLWantReadError:
                         writer.write(outgoing.read())
@@ -130,7 +130,8 @@ async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way)
             return None
         finally:
             writer.transport.abort()
-        return end.session
+        # Python 3.11.2 reports the end of the stream as an empty read, and later versions raise.
+        return end.session if result == b"x" else None
 
     async with listening(tls, "client") as port:
         assert (session := await echoes())
