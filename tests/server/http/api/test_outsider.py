@@ -508,7 +508,9 @@ async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
         reply = Peer(scene.single, "127.0.0.1:1").call(native_of(scene, op)[0])
         assert reply.code != 0 or op == rq.STATUS, op
     (status,) = Peer(scene.single).call(rq.Admin(rq.STATUS, {})).body
-    assert status.keys() == {"cluster", "node", "leader", "members", "login_required", "refusal"}
+    assert status.keys() == {
+        *("cluster", "node", "leader", "members", "login_required", "refusal", "refusal_cause")
+    }
 
     for op, records in zookeeper_records().items():
         if op not in (rq.PING, rq.CLOSE, rq.AUTH, rq.SASL):
