@@ -377,10 +377,16 @@ class Client:
         log.warning("closing session %#x timed out; it may remain until it expires", session)
 
     async def _disconnect(self) -> None:
-        for task in self._tasks:
+        for task in (cancelled := set(self._tasks)):
             task.cancel()
         await self._connector.stop()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        # A timer, such as that of a new hold's watchdog, can start another task meanwhile. Without
+        # a connection it would not end by itself.
+        while running := {task for task in self._tasks if not task.done()}:
+            for task in running - cancelled:
+                task.cancel()
+            cancelled |= running
+            await asyncio.gather(*running, return_exceptions=True)
 
     async def _stop(self) -> None:
         self._watches.close(ConnectionLostError("the client was closed", definite=True))

@@ -552,6 +552,34 @@ def test_the_event_loop_ends_just_after_a_deferred_release(cluster, monkeypatch,
     assert not is_any_session_open(cluster)
 
 
+def test_the_end_of_the_event_loop_waits_for_no_task_that_starts_meanwhile(cluster, step):
+    """A new hold's watchdog started just then. The client stayed disconnected until its session
+    had expired."""
+    client, has_waited = real_time_client(cluster), []
+
+    async def upkeep(restarts):
+        try:
+            await asyncio.sleep(5)
+            has_waited.append(True)
+        finally:
+            if restarts:
+                client.spawn(upkeep(restarts - 1), "upkeep")
+
+    async def use():
+        await client.start()
+        client.spawn(upkeep(2), "upkeep")  # The loop cancels the first, and the client the second.
+        async with Lock(client, "/r"):
+            call = asyncio.get_running_loop().run_in_executor(pool, step.run)
+            await until(step.began.is_set)
+            call.cancel()
+
+    with ThreadPoolExecutor() as pool:
+        asyncio.run(use())
+        step.may_end.set()
+    wait_until(lambda: not is_any_session_open(cluster))
+    assert not has_waited
+
+
 # --- the end of a blocking client -----------------------------------------------------------------
 
 
