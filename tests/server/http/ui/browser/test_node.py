@@ -112,12 +112,13 @@ def test_any_two_revisions_can_be_compared(tab: Tab, client: SyncClient) -> None
 
 def test_the_tree_as_of_a_revision(tab: Tab, client: SyncClient) -> None:
     """All of it, as it was; the page says so, offers no change, and comes back to now."""
-    client.create("/then")
-    client.create("/then/gone", b"once here")
-    client.set("/then/gone", b"still here")
-    client.delete("/then/gone")
-    client.create("/then/new")
-    page = tab.open("#/tree/then/gone?tab=history")
+    # The tree draws only the rows in sight, so this name must sort before those of other tests.
+    client.create("/0-then")
+    client.create("/0-then/gone", b"once here")
+    client.set("/0-then/gone", b"still here")
+    client.delete("/0-then/gone")
+    client.create("/0-then/new")
+    page = tab.open("#/tree/0-then/gone?tab=history")
     page.get_by_role("tabpanel").get_by_text("deleted", exact=True).wait_for()
     page.get_by_role("link", name="view tree").nth(1).click()
     page.get_by_text("This is the tree as of revision").wait_for()
