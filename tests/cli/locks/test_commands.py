@@ -162,6 +162,8 @@ def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> No
         order.append("next holder")
 
     monkeypatch.setattr(Command, "kill", slow_kill)
+    # A renewal just after the loss would end the lease, and the guardian would kill first.
+    monkeypatch.setattr(Command, "renew", lambda _command: None)
     service.meanwhile = lambda _cluster, client: client.spawn(take_over(client), "take-over")
     result = service.run("lock", "/job", *_waiting_program(service))
 
