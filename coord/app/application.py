@@ -16,7 +16,7 @@ import signal
 import socket
 import sys
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -243,7 +243,7 @@ class Application:
             if store.is_empty():
                 decision = await self._found_or_join(store, transport, peer)
             else:
-                await _listening(transport.listen(peer), config.node.peer, "peer")
+                await self._listen_for_peers(transport, peer)
                 await self._replace_former_cluster(transport)
         if self._stop_asked.is_set():
             transport.close()
@@ -255,14 +255,18 @@ class Application:
             config, store, transport, watchdog, self._parts, self._fatal, self._tls, self._audit
         )
         node, listener = host.node, host.listener
+        # These are the last steps that can refuse the start. The event loop runs on while it is
+        # being closed, so a node that had started would run into errors that look like its own.
+        binding.listen(client, config.node.client, "client")
+        if http is not None:
+            binding.listen(http, config.node.http, "HTTP")
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
         node.start()
         if isinstance(decision, NewCluster):
             self._hold_first_election(loop, node, transport, loop.time() + FIRST_ELECTION_WITHIN_S)
-        starting = listener.start(client, self._acceptors.get("client"))
-        await _listening(starting, config.node.client, "client")
+        await listener.start(client, self._acceptors.get("client"))
         if local is not None:
             listener.start_local(local)
             log.info("serving operators", extra={"socket": config.local.socket})
@@ -318,6 +322,10 @@ class Application:
         self._reloading = loop.create_task(self._tls.keep_reloading())
         self._reloading.add_done_callback(on_done)
 
+    async def _listen_for_peers(self, transport: PeerTransport, peer: socket.socket) -> None:
+        binding.listen(peer, self._config.node.peer, "peer")
+        await transport.listen(peer)
+
     async def _replace_former_cluster(self, transport: PeerTransport) -> None:
         """If the directory was restored, wait until it may replace its former cluster."""
         former = former_cluster.read(self._config.node.dir)
@@ -354,7 +362,7 @@ class Application:
         )
         # Before any link exists, so that no peer sees a hello that agrees to a bootstrap.
         bootstrapper.start()
-        await _listening(transport.listen(peer), self._config.node.peer, "peer")
+        await self._listen_for_peers(transport, peer)
         transport.start(bootstrapper)
         discovery = asyncio.get_running_loop().call_later(
             wiring.discovery_s(self._config), bootstrapper.end_discovery
@@ -558,10 +566,3 @@ async def _disconnect(listener: ClientListener) -> None:
     if not await listener.wait_empty(DRAIN_WITHIN_S):
         listener.abort_all()
         await listener.wait_empty(DRAIN_WITHIN_S)  # Releasing a connection can read the tree.
-
-
-async def _listening(start: Awaitable[None], address: str, purpose: str) -> None:
-    try:
-        await start
-    except OSError as error:
-        raise binding.explained(error, address, purpose) from error

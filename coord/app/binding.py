@@ -44,6 +44,18 @@ def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False
     return made
 
 
+def listen(bound: socket.socket, address: str, purpose: str) -> None:
+    """Begin to listen. Raises PortTakenError if another process was faster.
+
+    Two processes can both bind a port, and uvloop's ``create_server`` would hide from the second
+    that it cannot listen.
+    """
+    try:
+        bound.listen()
+    except OSError as error:
+        raise explained(error, address, purpose) from error
+
+
 def address_of(bound: socket.socket) -> str:
     """The numeric "host:port" to which a socket is bound."""
     host, port = bound.getsockname()[:2]

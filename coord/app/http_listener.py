@@ -7,7 +7,7 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coord.app import binding, words
+from coord.app import words
 from coord.config.loader import http_names
 from coord.server.listener import handshakes_under
 
@@ -35,7 +35,7 @@ async def start(
     sock: socket.socket | None,
     tls: ServerTls | None = None,
 ) -> HttpServer | None:
-    """Serve HTTP on the bound socket; None without one. Raises ConfigError."""
+    """Serve HTTP on the bound socket; None without one."""
     if sock is None:
         return None
     from coord.server.http.app import HttpServer  # noqa: PLC0415 - see load()
@@ -47,13 +47,10 @@ async def start(
     guards = [require_tls(acceptor.failures)] if acceptor and config.tls.http == "required" else []
     collector = words.make_collector(config, node, clients)
     listener = HttpServer(node, names, config.node.http_trusted, guards, collector)
-    try:
-        if acceptor:
-            await listener.start(sock, partial(acceptor.wrap, run=handshakes_under(node.scheduler)))
-        else:
-            await listener.start(sock)
-    except OSError as error:
-        raise binding.explained(error, config.node.http, "HTTP") from error
+    if acceptor:
+        await listener.start(sock, partial(acceptor.wrap, run=handshakes_under(node.scheduler)))
+    else:
+        await listener.start(sock)
     page = f"{'https' if acceptor else 'http'}://{_page(config)}/"
     log.info("serving HTTP", extra={"http": config.node.http, "page": page})
     return listener

@@ -186,7 +186,6 @@ class PeerTransport:
         loop = asyncio.get_running_loop()
         tls = self._tls
         factory: Factory = self._accept if tls is None else tls.acceptor.wrap(self._accept)
-        sock.listen()  # uvloop would hide the error if another process has begun to listen.
         self._server = await loop.create_server(factory, sock=sock)
 
     def _accept(self) -> PeerLink:

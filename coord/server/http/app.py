@@ -302,7 +302,6 @@ class HttpServer:
             connections[connection] = None
             return connection
 
-        sock.listen()  # uvloop would hide the error if another process has begun to listen.
         self.services.start()
         self._server = await loop.create_server(wrap(accept), sock=sock)
 

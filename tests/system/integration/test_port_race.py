@@ -29,9 +29,9 @@ serve_command(sys.argv[2:])
 """
 
 
-@pytest.mark.parametrize("purpose", ["peer", "HTTP"])
+@pytest.mark.parametrize("purpose", ["peer", "client", "HTTP"])
 def test_the_server_that_loses_the_port_stops(tmp_path, purpose):
-    """With uvloop, it ran on without listening."""
+    """It must neither run on without listening nor start a node that it then abandons."""
     ports = {name: free_port() for name in ("peer", "client", "HTTP")}
     flags = ["--id", "1", "--dir", str(tmp_path), "--initial", f"1={HOST}:{ports['peer']}"]
     for name, port in ports.items():
@@ -42,5 +42,6 @@ def test_the_server_that_loses_the_port_stops(tmp_path, purpose):
         command, capture_output=True, text=True, check=False, timeout=READY_WITHIN_S
     )
 
-    assert done.returncode == 69
+    assert done.returncode == 69, done.stderr
+    assert " serving " not in done.stderr
     assert f"port {ports[purpose]} ({purpose} address" in done.stderr
