@@ -314,6 +314,8 @@ class Client:
         self._connector.defer_takeover()
         await self._disconnect()
         await asyncio.sleep(0)  # The holds hear of the lost connection on this loop.
+        # A task that has just started must not stay behind. Nothing may be awaited after this.
+        await self._end_tasks(set())
         self.work.pause()
         self._tasks.clear()
         runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
@@ -380,6 +382,10 @@ class Client:
         for task in (cancelled := set(self._tasks)):
             task.cancel()
         await self._connector.stop()
+        await self._end_tasks(cancelled)
+
+    async def _end_tasks(self, cancelled: set[asyncio.Task[Any]]) -> None:
+        """Cancel the tasks that are not in ``cancelled`` yet, and wait until none is running."""
         # A timer, such as that of a new hold's watchdog, can start another task meanwhile. Without
         # a connection it would not end by itself.
         while running := {task for task in self._tasks if not task.done()}:

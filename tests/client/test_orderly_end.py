@@ -580,6 +580,33 @@ def test_the_end_of_the_event_loop_waits_for_no_task_that_starts_meanwhile(clust
     assert not has_waited
 
 
+@pytest.mark.parametrize("iterations", range(16))
+def test_no_task_stays_behind_on_an_event_loop_that_has_ended(cluster, step, iterations):
+    """A new hold's watchdog did. It could not use the client there, and reported the hold lost."""
+    client, tasks = real_time_client(cluster), []
+
+    def spawn_after(left):
+        if left:
+            asyncio.get_running_loop().call_soon(spawn_after, left - 1)
+        else:
+            with contextlib.suppress(errors.MisuseError):  # The client has moved already.
+                tasks.append(client.spawn(asyncio.Event().wait(), "upkeep"))
+
+    async def use():
+        await client.start()
+        async with Lock(client, "/r"):
+            call = asyncio.get_running_loop().run_in_executor(pool, step.run)
+            await until(step.began.is_set)
+            call.cancel()
+        spawn_after(iterations)
+
+    with ThreadPoolExecutor() as pool:
+        asyncio.run(use())
+        step.may_end.set()
+    wait_until(lambda: not is_any_session_open(cluster))
+    assert all(task.done() for task in tasks)
+
+
 # --- the end of a blocking client -----------------------------------------------------------------
 
 
