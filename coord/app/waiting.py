@@ -62,6 +62,7 @@ class WaitingResponder:
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
         self._open = 0
+        self._serving: set[asyncio.Task[None]] = set()
 
     @contextlib.asynccontextmanager
     async def answering(
@@ -113,7 +114,14 @@ class WaitingResponder:
                 self._open -= 1
                 writer.close()
 
-        return asyncio.StreamReaderProtocol(asyncio.StreamReader(_READ_BYTES), serve)
+        def start(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            # If the protocol made the task, Python 3.11.7 and 3.12.1 would report its cancellation
+            # at the end of the event loop as an error, which is fatal to the server.
+            task = asyncio.create_task(serve(reader, writer))
+            self._serving.add(task)
+            task.add_done_callback(self._serving.discard)
+
+        return asyncio.StreamReaderProtocol(asyncio.StreamReader(_READ_BYTES), start)
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readexactly(WORD_BYTES)

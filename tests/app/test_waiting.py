@@ -107,3 +107,21 @@ async def test_different_initial_members_are_shown(tmp_path, requires_login):
     )
     assert diagnose(views).reasons[2:] == (() if requires_login else differences)
     assert views[0].network == (None if requires_login else NETWORK)
+
+
+def test_a_connection_that_outlasts_the_event_loop_is_no_error(tmp_path):
+    """The server treats an error that reaches its event loop as fatal."""
+    reported = []
+
+    async def answer():
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: reported.append(it))
+        async with _responder(tmp_path).answering(client, None, 0):
+            # Connections are accepted in order, so the silent one is being served by then.
+            await ask.answer_of(f"127.0.0.1:{client.getsockname()[1]}", STATUS, 30)
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as client,
+        socket.create_connection(client.getsockname()),
+    ):
+        asyncio.run(answer())
+    assert not reported
