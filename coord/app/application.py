@@ -255,11 +255,9 @@ class Application:
             config, store, transport, watchdog, self._parts, self._fatal, self._tls, self._audit
         )
         node, listener = host.node, host.listener
-        # These are the last steps that can refuse the start. The event loop runs on while it is
+        # This is the last step that can refuse the start. The event loop runs on while it is
         # being closed, so a node that had started would run into errors that look like its own.
-        binding.listen(client, config.node.client, "client")
-        if http is not None:
-            binding.listen(http, config.node.http, "HTTP")
+        self._listen_for_clients(client, http)
         if decision is not None:
             # Only now, with somebody to hear them, may the others send messages.
             transport.introduce(hello_after(hello, decision))
@@ -325,6 +323,11 @@ class Application:
     async def _listen_for_peers(self, transport: PeerTransport, peer: socket.socket) -> None:
         binding.listen(peer, self._config.node.peer, "peer")
         await transport.listen(peer)
+
+    def _listen_for_clients(self, client: socket.socket, http: socket.socket | None) -> None:
+        binding.listen(client, self._config.node.client, "client")
+        if http is not None:
+            binding.listen(http, self._config.node.http, "HTTP")
 
     async def _replace_former_cluster(self, transport: PeerTransport) -> None:
         """If the directory was restored, wait until it may replace its former cluster."""
