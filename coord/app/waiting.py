@@ -61,7 +61,6 @@ class WaitingResponder:
         self._config = config
         self._acceptors = acceptors
         self._servers: list[asyncio.Server] = []
-        self._open = 0
         self._serving: set[asyncio.Task[None]] = set()
 
     @contextlib.asynccontextmanager
@@ -103,18 +102,18 @@ class WaitingResponder:
 
     def _protocol(self, answer: _Answer) -> asyncio.Protocol:
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            self._open += 1
             try:
                 with contextlib.suppress(
                     OSError, EOFError, ProtocolError, asyncio.LimitOverrunError
                 ):
-                    if self._open <= CONNECTIONS_MAX:
-                        await asyncio.wait_for(answer(reader, writer), CONNECTION_S)
+                    await asyncio.wait_for(answer(reader, writer), CONNECTION_S)
             finally:
-                self._open -= 1
                 writer.close()
 
         def start(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            if len(self._serving) >= CONNECTIONS_MAX:
+                writer.close()
+                return
             # If the protocol made the task, Python 3.11.7 and 3.12.1 would report its cancellation
             # at the end of the event loop as an error, which is fatal to the server.
             task = asyncio.create_task(serve(reader, writer))
