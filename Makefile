@@ -239,7 +239,7 @@ types: $(VENV)/.has-test
 	@$(BIN)/mypy
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 client/coord_client \
-	  $(addprefix coord/,cli model protocol tls) --exclude '$(POSIX_COMMANDS)'
+	  $(addprefix coord/,cli health model protocol tls) --exclude '$(POSIX_COMMANDS)'
 
 format: $(VENV)/.has-test
 	@$(BIN)/ruff check --fix --quiet . ; $(BIN)/ruff format .

@@ -10,6 +10,7 @@ The packages, lowest layer first. The contracts in ``pyproject.toml`` enforce th
 =============== =====================================================================
 coord.model     requests, commands, paths, ACLs, errors and limits
 coord.raft      the Raft state machine, without I/O
+coord.health    rules that judge a cluster's health, without I/O
 coord.protocol  codecs for the native and ZooKeeper protocols
 coord.session   session heartbeats and expiry
 coord.watch     watch registration and notification

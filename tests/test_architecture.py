@@ -33,6 +33,7 @@ FOLDERS: Final = ("coord", "client", "jepsen-lite", "tests", "bench", "examples"
 LIBRARIES: Final = ("coord", "client", "jepsen-lite")
 PUBLIC_PACKAGES: Final = (
     "coord/model",
+    "coord/health",
     "coord/raft",
     "coord/protocol",
     "coord/session",

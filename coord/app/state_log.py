@@ -13,11 +13,11 @@ from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.health.lag import entries_text
+from coord.health.server_network import shared_addresses
+from coord.health.status_views import LinkFault
 from coord.model.commands import EXPIRE_SESSION
-from coord.model.lag import entries_text
 from coord.model.limits import TICK_MS
-from coord.model.server_network import shared_addresses
-from coord.model.status_views import LinkFault
 from coord.node.admin.status import write_refusal
 from coord.node.core import leaders
 from coord.node.periodic import UPKEEP_MS

@@ -23,8 +23,8 @@ from coord.server.words.responder import answer_while_waiting
 
 if TYPE_CHECKING:
     from coord.config import Config
-    from coord.model.server_network import ServerNetwork
-    from coord.model.status_views import LinkFault
+    from coord.health.server_network import ServerNetwork
+    from coord.health.status_views import LinkFault
     from coord.tls.acceptor import Acceptor
 
 INSTANCE: Final = secrets.token_hex(8)

@@ -15,12 +15,12 @@ from coord.app.parts import NodeLoop, Parts
 from coord.app.waiting import INSTANCE
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
+from coord.health.server_network import Contact, ServerNetwork
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError, OverloadedError
 from coord.model.features import FEATURE_LEVEL
 from coord.model.kerberos import Acceptor, Naming, parse_rules
 from coord.model.limits import TICK_MS
 from coord.model.safe_advice import if_majority_holds_data, rejoin_empty
-from coord.model.server_network import Contact, ServerNetwork
 from coord.model.user_input import decode_text
 from coord.node.gateway.auth.audit import Audit
 from coord.node.node import Node

@@ -20,7 +20,7 @@ class Seat:
     joining: bool = False
     """Not a voter yet, but it becomes one by itself."""
     ready: bool = True
-    """If it is up, whether a quorum can count on it. See ``diagnosis.seats_of``."""
+    """If it is up, whether a quorum can count on it. See ``coord.health.diagnosis.seats_of``."""
 
     @property
     def is_unready(self) -> bool:
@@ -80,7 +80,7 @@ class Effect:
 
 
 def strength(seats: Sequence[Seat]) -> Strength:
-    """Count ``seats``. For a running cluster, get them from ``diagnosis.seats_of``."""
+    """Count ``seats``. For a running cluster, get them from ``coord.health.diagnosis``."""
     voters = [seat for seat in seats if seat.voter]
     down = tuple(seat.id for seat in voters if seat.up is False)
     unready = tuple(seat.id for seat in voters if seat.is_unready)

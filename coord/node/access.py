@@ -23,10 +23,10 @@ from coord.store.tables.tree_metadata import FIRST_HISTORY
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
 
+    from coord.health.lag import Lag
     from coord.model.accounts import Accounts
     from coord.model.errors import CoordError
     from coord.model.histogram import Histogram
-    from coord.model.lag import Lag
     from coord.node.core.leaders import Leadership
     from coord.node.core.speed_monitor import SpeedStatus
     from coord.node.gateway.base.connection import Connection

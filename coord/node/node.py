@@ -9,8 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.health.lag import Lag, LagMeter
 from coord.model.features import LIMITS_LEVEL
-from coord.model.lag import Lag, LagMeter
 from coord.model.limits import TICK_MS
 from coord.node.admin.accounts import AccountAdmin
 from coord.node.admin.inspection import BASELINE_MS, Inspector

@@ -11,11 +11,11 @@ import pytest
 from coord.app.waiting import WaitingResponder
 from coord.cli.common import ask
 from coord.config import load
-from coord.model.diagnosis import diagnose
+from coord.health.diagnosis import diagnose
+from coord.health.server_network import Contact, ServerNetwork
+from coord.health.status_views import NodeView
 from coord.model.errors import ConnectionLostError
 from coord.model.requests import DIGEST, STATUS
-from coord.model.server_network import Contact, ServerNetwork
-from coord.model.status_views import NodeView
 from coord.server.words.responder import NOT_SERVING
 
 NETWORK = ServerNetwork(1, "0.0.0.0:1", "a:1", "0.0.0.0:2", "a:2", (Contact(2, "b:2", False),))

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
 from coord.model.causes import Cause, Fault
-from coord.model.diagnosis import diagnose
-from coord.model.status_views import NodeView
 
 OLD = "server 3 supports feature level 2, but the cluster is at level 3: upgrade that server"
 RELEASED = {

@@ -10,8 +10,8 @@ import pytest
 from coord.app.tls import ServerTls
 from coord.cli.cluster import tls_report
 from coord.cli.common.ask import Answer
-from coord.model.diagnosis import diagnose
-from coord.model.status_views import NodeView
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
 from coord.tls import authority
 from coord_client.tls import tls_context
 from tests.support.tls.other_ca import Party, pem

@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from coord.app.tls import ServerTls
 from coord.cli.common.ask import answer_of
-from coord.model.diagnosis import diagnose
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
 from coord.model.errors import ConfigError
 from coord.model.requests import STATUS
-from coord.model.status_views import NodeView
 from coord.tls import authority
 from coord.tls.failures import HandshakeError
 from coord_client.tls import tls_context

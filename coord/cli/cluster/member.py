@@ -13,9 +13,11 @@ from coord.cli.cluster import status
 from coord.cli.common import ask, context, output
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
-from coord.model import caught_up, diagnosis, fault_tolerance, requests, status_views
+from coord.health import caught_up, diagnosis, status_views
+from coord.health.diagnosis import seats_of
+from coord.health.status_views import NodeView
+from coord.model import fault_tolerance, requests
 from coord.model.causes import Cause, cause_of_error
-from coord.model.diagnosis import seats_of
 from coord.model.errors import (
     ConnectionLostError,
     MembershipError,
@@ -23,7 +25,6 @@ from coord.model.errors import (
     NotReadyError,
 )
 from coord.model.fault_tolerance import Effect, Seat
-from coord.model.status_views import NodeView
 from coord.model.text import listed
 
 _POLL_S: Final = 0.2

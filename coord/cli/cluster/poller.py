@@ -15,7 +15,9 @@ from typing import Any, Final
 from coord.cli.cluster.reports import NOT_JOINED, Report
 from coord.cli.common import ask
 from coord.cli.common.context import Target
-from coord.model import caught_up, diagnosis, status_views
+from coord.health import caught_up, diagnosis, status_views
+from coord.health.server_network import Contact
+from coord.health.status_views import MemberView
 from coord.model.causes import Cause
 from coord.model.errors import (
     ConnectionLostError,
@@ -24,8 +26,6 @@ from coord.model.errors import (
 )
 from coord.model.networks import is_everywhere
 from coord.model.requests import DIAGNOSTICS, STATUS
-from coord.model.server_network import Contact
-from coord.model.status_views import MemberView
 
 PATIENCE_S: Final = 2.0
 """How long one server may take before it counts as down."""

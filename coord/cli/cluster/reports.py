@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from coord.cli.common.ask import Answer
+from coord.health.status_views import NodeView
 from coord.model.causes import Cause
-from coord.model.status_views import NodeView
 
 NOT_JOINED: Final = "not yet part of a cluster"
 

@@ -11,8 +11,9 @@ from coord.cli.common import ask, context, output
 from coord.cli.common.context import Target
 from coord.cli.common.long_request import wait_answered
 from coord.cli.common.progress import Progress
-from coord.model import diagnosis, requests
-from coord.model.status_views import NodeView
+from coord.health import diagnosis
+from coord.health.status_views import NodeView
+from coord.model import requests
 
 
 @click.command("snapshot")

@@ -19,10 +19,11 @@ from coord.cli.common import ask, context, exits, output
 from coord.cli.common.arguments import DurationType
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
-from coord.model import diagnosis, fault_tolerance, requests, status_views
-from coord.model.diagnosis import Diagnosis
-from coord.model.status_views import NodeView
-from coord.model.status_wait import StatusWait
+from coord.health import diagnosis, status_views
+from coord.health.diagnosis import Diagnosis
+from coord.health.status_views import NodeView
+from coord.health.status_wait import StatusWait
+from coord.model import fault_tolerance, requests
 from coord.model.text import printable, servers_listed
 
 _DIGEST_PAUSE_S = 0.1

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
-from coord.model.status_views import NodeView
+from coord.health.status_views import NodeView
 from coord.model.text import servers_listed
 from coord.tls.expiry import date_of, expiry_warnings
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coord.model.status_views import NodeView
+from coord.health.status_views import NodeView
 from coord.model.text import listed, servers_listed
 
 

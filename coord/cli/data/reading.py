@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, TypeVar
 from coord.cli.cluster.poller import PATIENCE_S
 from coord.cli.common import ask, context
 from coord.cli.common.context import Target
-from coord.model import diagnosis, requests, status_views
+from coord.health import diagnosis, status_views
+from coord.model import requests
 from coord.model.types import ReadLevel
 from coord_client.hosts import parse_connect_string
 

@@ -13,7 +13,7 @@ from coord.cli.cluster.reports import NOT_JOINED, Report
 from coord.cli.common.output import elapsed, moment, size
 from coord.cli.monitor import kerberos_report, loopback_report
 from coord.config import comparison
-from coord.model import diagnosis, status_views
+from coord.health import diagnosis, status_views
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
 from coord.model.text import servers_listed

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Final
 
-from coord.model.stopping import Probe
+from coord.health.stopping import Probe
 
 FAILURES: Final = (OSError, ValueError, http.client.HTTPException)
 

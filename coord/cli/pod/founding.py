@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from coord.cli.pod.plan import Blocked
-from coord.model.stopping import Probe
+from coord.health.stopping import Probe
 from coord.model.text import servers_listed
 from coord.node.peers.bootstrap import JOIN_ONLY
 

@@ -13,9 +13,9 @@ from collections.abc import Collection, Mapping
 from enum import StrEnum
 from typing import Literal, NamedTuple
 
+from coord.health.status_views import LinkFault, NodeView
+from coord.health.stopping import Probe, ready_group
 from coord.model.causes import Cause
-from coord.model.status_views import LinkFault, NodeView
-from coord.model.stopping import Probe, ready_group
 from coord.model.text import servers_listed
 
 

@@ -19,9 +19,9 @@ from coord.cli.pod import founding, loading, plan, volume
 from coord.cli.pod.kubernetes import ApiError, Kubernetes
 from coord.cli.pod.plan import Blocked, Step, Verdict
 from coord.cli.pod.server import Server
+from coord.health.status_views import LinkFault, NodeView
+from coord.health.stopping import Probe, StopWait
 from coord.model.errors import CoordError
-from coord.model.status_views import LinkFault, NodeView
-from coord.model.stopping import Probe, StopWait
 from coord.node.peers.bootstrap import JOIN_ONLY
 
 _IDLE_S: Final = 2.0

@@ -14,9 +14,9 @@ from coord.cli.pod.connections import probe
 from coord.cli.pod.plan import Step
 from coord.config import Config
 from coord.config.parsers import InitialMember
+from coord.health.status_views import MemberView, NodeView
+from coord.health.stopping import Probe
 from coord.model import requests
-from coord.model.status_views import MemberView, NodeView
-from coord.model.stopping import Probe
 from coord_client.hosts import SOCKET_PREFIX
 
 COORD: Final = (sys.executable, "-m", "coord")

@@ -12,10 +12,11 @@ from coord.cli.common import ask, context
 from coord.cli.common.context import Target
 from coord.cli.common.long_request import wait_answered
 from coord.cli.common.progress import Progress
-from coord.model import diagnosis, errors, requests, status_views
+from coord.health import diagnosis, status_views
+from coord.health.status_views import NodeView
+from coord.model import errors, requests
 from coord.model.causes import Cause
 from coord.model.error_text import describe
-from coord.model.status_views import NodeView
 from coord_client import sync
 
 CHECKSUM_BYTES: Final = 32

@@ -11,10 +11,11 @@ from coord.cli.cluster import status
 from coord.cli.common import context, exits, output
 from coord.cli.common.arguments import stopped_directory_option
 from coord.cli.common.context import Target
-from coord.model import diagnosis, fault_tolerance, requests
+from coord.health import diagnosis
+from coord.health.status_views import NodeView
+from coord.model import fault_tolerance, requests
 from coord.model.errors import ForeignDataError, NotReadyError
 from coord.model.safe_advice import RESTORE
-from coord.model.status_views import NodeView
 from coord.model.text import printable
 
 if TYPE_CHECKING:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
+from coord.health.lag import Lag
 from coord.model.causes import Cause, Fault
-from coord.model.lag import Lag
 from coord.raft.types import NO_NODE, MemberRole
 
 if TYPE_CHECKING:
-    from coord.model.lag import LagMeter
-    from coord.model.server_network import ServerNetwork
-    from coord.model.status_views import LinkFault
+    from coord.health.lag import LagMeter
+    from coord.health.server_network import ServerNetwork
+    from coord.health.status_views import LinkFault
     from coord.node.core.digest_exchange import DigestExchange
     from coord.node.core.driver import Driver
     from coord.node.core.features import FeatureLevels

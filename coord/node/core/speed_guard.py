@@ -2,7 +2,7 @@
 
 Raft replaces a leader that is silent. One that is merely slow keeps its followers, and sets the
 pace of every write. The leader therefore compares itself with the other voters after each round of
-pings (``coord.model.speeds``). If one of them has been a *rival* for PATIENCE_MS, the leader
+pings (``coord.health.speeds``). If one of them has been a *rival* for PATIENCE_MS, the leader
 transfers leadership to it. If the link is too slow even for that, the leader resigns.
 
 A handover does not help if the slowness comes with the role, for example because only a leader
@@ -17,14 +17,14 @@ import logging
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from coord.health.meters import BLOCKED_MS, WINDOW_MS
+from coord.health.speeds import NEVER_MS
 from coord.model.limits import TICK_MS
-from coord.model.meters import BLOCKED_MS, WINDOW_MS
-from coord.model.speeds import NEVER_MS
 from coord.node.peers.messages import Handover
 from coord.raft import NO_NODE, NodeId
 
 if TYPE_CHECKING:
-    from coord.model.speeds import Rival, Survey
+    from coord.health.speeds import Rival, Survey
     from coord.node.core.driver import Driver
     from coord.node.core.space_tracker import SpaceTracker
     from coord.node.core.speed_monitor import SpeedMonitor

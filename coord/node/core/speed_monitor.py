@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from hashlib import shake_128
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.health.meters import BURST_BYTES, DiskMeter, LinkMeter
+from coord.health.speeds import MARGIN_MS, URGENT_BYTES, LinkSpeed, Speeds, Survey
 from coord.model.features import PINGS_LEVEL
 from coord.model.limits import TICK_MS
-from coord.model.meters import BURST_BYTES, DiskMeter, LinkMeter
-from coord.model.speeds import MARGIN_MS, URGENT_BYTES, LinkSpeed, Speeds, Survey
 from coord.node.peers.messages import Handover, Ping, Pong
 from coord.raft import NO_NODE, MemberRole, NodeId
 from coord.store.log.raft_log import LogWrite

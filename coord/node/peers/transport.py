@@ -18,8 +18,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
+from coord.health.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.model.causes import Cause, Fault
-from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.node.peers.hello import Hello
 from coord.node.peers.link import PeerLink
 from coord.node.peers.names import PeerNames

@@ -11,11 +11,11 @@ from coord.cli.cluster.poller import Poller
 from coord.cli.cluster.status import gather
 from coord.cli.common.ask import Channel
 from coord.cli.common.context import Target
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
 from coord.model.causes import Cause
-from coord.model.diagnosis import diagnose
 from coord.model.errors import ConnectionLostError
 from coord.model.requests import DIAGNOSTICS, STATUS
-from coord.model.status_views import NodeView
 
 UNKNOWN = "Name or service not known"
 

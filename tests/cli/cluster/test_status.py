@@ -12,11 +12,11 @@ from coord.cli.cluster.status import DigestView, compare_digests, plain
 from coord.cli.common import ask
 from coord.cli.common.ask import Answer
 from coord.cli.root import root
+from coord.health.diagnosis import seats_of
+from coord.health.status_views import NodeView
 from coord.model import requests
-from coord.model.diagnosis import seats_of
 from coord.model.errors import ConnectionLostError
 from coord.model.fault_tolerance import Seat
-from coord.model.status_views import NodeView
 
 
 def _digest(address: str, applied: int, digest: str, *samples: tuple[int, str]) -> DigestView:

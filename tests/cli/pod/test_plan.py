@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from coord.cli.pod import founding, plan
 from coord.cli.pod.founding import Declared, Found
 from coord.cli.pod.plan import Blocked, Step, Verdict, exclusions, next_step, verdict
+from coord.health.status_views import LinkFault, MemberView, NodeView
+from coord.health.stopping import Probe
 from coord.model.causes import Cause
-from coord.model.status_views import LinkFault, MemberView, NodeView
-from coord.model.stopping import Probe
 from coord.node.peers.bootstrap import JOIN_ONLY
 
 HOOK = runpy.run_path(str(Path(__file__).parents[3] / "deploy/helm/coord/files/wait_for_quorum.py"))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from coord.health.meters import TEST_INTERVAL_MS
 from coord.model.features import PINGS_LEVEL
-from coord.model.meters import TEST_INTERVAL_MS
 from coord.node.peers.messages import Handover, Ping, Pong
 from coord.raft import MESSAGE_TYPES
 from tests.support.node.trio import Trio

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
+from coord.health.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.model.causes import Cause, Fault
 from coord.model.safe_advice import rejoin_empty
-from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault
 from coord.node.peers import transport as module
 from coord.node.peers.codec import FrameSplitter, decode_body, encode_batch, encode_control
 from coord.node.peers.hello import HELLO_BYTES_MAX, Hello

@@ -6,10 +6,10 @@ from typing import Final
 
 from tests.system.mutants.mutant import one
 
-_DIAGNOSIS: Final = "coord.model.diagnosis"
+_DIAGNOSIS: Final = "coord.health.diagnosis"
 _HEALTH: Final = "coord.server.http.monitoring.health"
-_STOPPING: Final = "coord.model.stopping"
-_TESTS: Final = "coord.model.voter_tests"
+_STOPPING: Final = "coord.health.stopping"
+_TESTS: Final = "coord.health.voter_tests"
 
 MUTANTS: Final = (
     one(
@@ -25,7 +25,7 @@ MUTANTS: Final = (
         "ready-for-ever",
         (0,),
         "evidence that a server has caught up expires",
-        "coord.model.lag",
+        "coord.health.lag",
         "applied_ms is not None and now_ms <= self._proven_until_ms,",
         "not self._is_since_start,",
         "rolling-restarts",
@@ -43,7 +43,7 @@ MUTANTS: Final = (
         "old-release-counts",
         (0,),
         "a server that reports no lag is judged by its position",
-        "coord.model.caught_up",
+        "coord.health.caught_up",
         "if view.lag else view.applied >= _commit_for(view, up))",
         "if view.lag else True)",
         "rolling-restarts",

@@ -9,7 +9,7 @@ from tests.system.mutants.mutant import Edit, Mutant
 
 _GUARD: Final = "coord.node.core.speed_guard"
 _MONITOR: Final = "coord.node.core.speed_monitor"
-_SPEEDS: Final = "coord.model.speeds"
+_SPEEDS: Final = "coord.health.speeds"
 _EXPIRY: Final = "coord.session.expiry"
 _TRACKER: Final = "coord.session.tracker"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from coord.model.speeds import LARGE_BYTES
+from coord.health.speeds import LARGE_BYTES
 from tests.system.sim.degrading import degrade
 from tests.system.sim.plan import LINK_DEGRADATIONS
 from tests.system.sim.service import EXPIRY_S, Service, serving

@@ -17,14 +17,14 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
-from coord.model.diagnosis import diagnose, seats_of
+from coord.health.diagnosis import diagnose, seats_of
+from coord.health.meters import TEST_INTERVAL_MS, TEST_INTERVAL_MS_MAX
+from coord.health.status_views import NodeView
+from coord.health.status_wait import StatusWait
+from coord.health.stopping import StopWait
 from coord.model.errors import StorageError
 from coord.model.fault_tolerance import strength
 from coord.model.features import PINGS_LEVEL
-from coord.model.meters import TEST_INTERVAL_MS, TEST_INTERVAL_MS_MAX
-from coord.model.status_views import NodeView
-from coord.model.status_wait import StatusWait
-from coord.model.stopping import StopWait
 from coord.node.access import NodeAccess
 from coord.raft.violation import require
 from coord.server.http.monitoring import health

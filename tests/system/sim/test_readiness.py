@@ -6,11 +6,11 @@ import re
 
 import pytest
 
+from coord.health.diagnosis import diagnose, seats_of
+from coord.health.status_views import NodeView
 from coord.model import requests as rq
-from coord.model.diagnosis import diagnose, seats_of
 from coord.model.fault_tolerance import removed, strength
 from coord.model.features import FEATURE_LEVEL
-from coord.model.status_views import NodeView
 from coord.node.access import NodeAccess
 from coord.server.http.monitoring import health, metrics
 from tests.system.sim import rolling

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from coord.health.diagnosis import diagnose, seats_of
+from coord.health.status_views import NodeView
 from coord.model import fault_tolerance
 from coord.model import requests as rq
-from coord.model.diagnosis import diagnose, seats_of
 from coord.model.errors import MembershipError
 from coord.model.fault_tolerance import Effect, Seat, Strength
-from coord.model.status_views import NodeView
 from coord.node.access import ELECTION_REASONS
 from coord.raft.types import Member
 from coord.server.http.common.params import member

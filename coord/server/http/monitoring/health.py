@@ -6,8 +6,8 @@ import os
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from coord.health.status_views import disk_alarms, is_short_alone
 from coord.model.causes import Cause
-from coord.model.status_views import disk_alarms, is_short_alone
 from coord.raft.types import NO_NODE, MemberRole
 from coord.server import output
 

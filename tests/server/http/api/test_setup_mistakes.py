@@ -18,9 +18,9 @@ from coord.cli.cluster import member, status
 from coord.cli.cluster.reports import Report
 from coord.cli.common.ask import Answer
 from coord.cli.monitor import checks
+from coord.health.status_views import NO_CONNECTION_ARRIVES, LinkFault, NodeView
 from coord.model import requests
 from coord.model.causes import Cause, Fault
-from coord.model.status_views import NO_CONNECTION_ARRIVES, LinkFault, NodeView
 from coord.node.access import NodeAccess
 from coord.raft.types import Member, MemberRole
 from coord.server.http.monitoring.health import readiness

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from coord.model.meters import TEST_INTERVAL_MS, TEST_INTERVAL_MS_MAX, DiskMeter, LinkMeter
-from coord.model.speeds import LARGE_BYTES, URGENT_BYTES
+from coord.health.meters import TEST_INTERVAL_MS, TEST_INTERVAL_MS_MAX, DiskMeter, LinkMeter
+from coord.health.speeds import LARGE_BYTES, URGENT_BYTES
 
 
 def ping(meter, at_ms, took_ms, size=0):

@@ -1,8 +1,9 @@
 """Judges the voters' tests of their disks and of the links between them. Does no I/O.
 
-A voter that has caught up (``coord.model.lag``) has shown only that it can follow this leader under
-the present load. To do without the leader, the followers must also carry large messages between
-them and sync their logs, which no request may have needed yet. Each voter therefore tests both.
+A voter that has caught up (``coord.health.lag``) has shown only that it can follow this leader
+under the present load. To do without the leader, the followers must also carry large messages
+between them and sync their logs, which no request may have needed yet. Each voter therefore tests
+both.
 
 Servers up to 0.5.0 take part in no tests, so nothing is found against them or their links.
 """
@@ -14,10 +15,10 @@ from dataclasses import dataclass
 from itertools import permutations
 from typing import Any, Final, NamedTuple
 
+from coord.health.lag import PROMPT_MS_MIN
+from coord.health.meters import TEST_INTERVAL_MS
+from coord.health.speeds import LARGE_BYTES, RATIO
 from coord.model.causes import Cause, Fault
-from coord.model.lag import PROMPT_MS_MIN
-from coord.model.meters import TEST_INTERVAL_MS
-from coord.model.speeds import LARGE_BYTES, RATIO
 
 EXPIRY_MS: Final = 3 * TEST_INTERVAL_MS
 """A passed test counts for this long."""

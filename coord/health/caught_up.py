@@ -1,4 +1,4 @@
-"""Applies the rule of ``coord.model.lag`` to the servers' status replies, and words the result."""
+"""Applies the rule of ``coord.health.lag`` to the servers' status replies, and words the result."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from coord.model.lag import Lag, entries_text
-from coord.model.status_views import (
+from coord.health.lag import Lag, entries_text
+from coord.health.status_views import (
     TROUBLESHOOTING,
     MemberView,
     NodeView,

@@ -6,9 +6,9 @@ from dataclasses import asdict
 
 import pytest
 
-from coord.model.diagnosis import diagnose
-from coord.model.server_network import Contact, ServerNetwork
-from coord.model.status_views import NodeView, contacts
+from coord.health.diagnosis import diagnose
+from coord.health.server_network import Contact, ServerNetwork
+from coord.health.status_views import NodeView, contacts
 
 IDS = (1, 2, 3)
 PEERS = ("a:2281", "b:2281", "c:2281")

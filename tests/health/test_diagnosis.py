@@ -9,10 +9,10 @@ import pytest
 
 from coord.cli.cluster import upgrade_report
 from coord.cli.common.ask import Answer
-from coord.model.caught_up import unconfirmed_commit
+from coord.health.caught_up import unconfirmed_commit
+from coord.health.diagnosis import Diagnosis, diagnose, seats_of
+from coord.health.status_views import NodeView
 from coord.model.causes import Cause
-from coord.model.diagnosis import Diagnosis, diagnose, seats_of
-from coord.model.status_views import NodeView
 
 MEMBERS = [
     {"id": k, "role": "voter", "client": f"h{k}:2181", "peer": f"h{k}:2281"} for k in (1, 2, 3)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from coord.health.diagnosis import diagnose
+from coord.health.status_views import NodeView
+from coord.health.status_wait import RETURN_MS, StatusWait
+from coord.health.stopping import PROBATION_MS
 from coord.model.causes import Cause
-from coord.model.diagnosis import diagnose
-from coord.model.status_views import NodeView
-from coord.model.status_wait import RETURN_MS, StatusWait
-from coord.model.stopping import PROBATION_MS
 
 LIMIT_MS = 600_000
 PROMPT_MS = 6_000

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from itertools import combinations
 from typing import Final, NamedTuple
 
-from coord.model.diagnosis import Diagnosis, diagnose
-from coord.model.lag import Lag
-from coord.model.status_views import NodeView, by_id, members_of
-from coord.model.stopping import Probe, StopWait, may_stop, ready_group
+from coord.health.diagnosis import Diagnosis, diagnose
+from coord.health.lag import Lag
+from coord.health.status_views import NodeView, by_id, members_of
+from coord.health.stopping import Probe, StopWait, may_stop, ready_group
+from coord.health.voter_tests import EXPIRY_MS
 from coord.model.text import servers_listed
-from coord.model.voter_tests import EXPIRY_MS
 
 RETURN_MS: Final = 30_000
 """How long to wait for a member that the others could do without. A server that is still starting

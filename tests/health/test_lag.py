@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.model.lag import Lag, LagMeter
+from coord.health.lag import Lag, LagMeter
 
 STEP_MS = 200
 ELECTION_MS = 800

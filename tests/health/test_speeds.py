@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coord.model.speeds import LinkSpeed, Speeds, Survey
+from coord.health.speeds import LinkSpeed, Speeds, Survey
 
 FAST = LinkSpeed(1, 60_000)
 TWO_MBIT = 250

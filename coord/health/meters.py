@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
-from coord.model.speeds import LARGE_BYTES, URGENT_BYTES, LinkSpeed
+from coord.health.speeds import LARGE_BYTES, URGENT_BYTES, LinkSpeed
 
 WINDOW_MS: Final = 2_000
 """A speed is taken from the results of this period."""

@@ -11,20 +11,15 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from coord.model.authorization import FIRST_USER
-from coord.model.caught_up import (
+from coord.health.caught_up import (
     advice_for,
     holding_up_writes,
     not_caught_up,
     up_to_date,
 )
-from coord.model.causes import Cause
-from coord.model.errors import ConfigError
-from coord.model.fault_tolerance import Seat
-from coord.model.lag import Lag
-from coord.model.safe_advice import RESTORE, rejoin_empty
-from coord.model.server_network import Contact, shared_addresses
-from coord.model.status_views import (
+from coord.health.lag import Lag
+from coord.health.server_network import Contact, shared_addresses
+from coord.health.status_views import (
     TROUBLESHOOTING,
     LinkFault,
     MemberView,
@@ -36,9 +31,14 @@ from coord.model.status_views import (
     members_of,
     removed,
 )
-from coord.model.stopping import one_end
+from coord.health.stopping import one_end
+from coord.health.voter_tests import Pair, VoterTests, failed_links, untested_links
+from coord.model.authorization import FIRST_USER
+from coord.model.causes import Cause
+from coord.model.errors import ConfigError
+from coord.model.fault_tolerance import Seat
+from coord.model.safe_advice import RESTORE, rejoin_empty
 from coord.model.text import listed, servers_listed
-from coord.model.voter_tests import Pair, VoterTests, failed_links, untested_links
 
 _STARTING_MS: Final = 4_000
 """For this long after a server starts, its peers may not have dialled it again."""
@@ -74,7 +74,7 @@ class Diagnosis:
     """Addresses of servers that have another's id, except those known to be the real member."""
     ready: frozenset[int] = frozenset()
     """The members that a quorum can count on. Each is known to have caught up
-    (``coord.model.lag``), can write, and exchanges large messages with the others in this set."""
+    (``coord.health.lag``), can write, and exchanges large messages with the others in this set."""
     is_only_degraded: bool = False
     """Whether it is unhealthy only because of members that are slow, or that are out and not on
     their way back. A server may then stop if enough others are ready."""

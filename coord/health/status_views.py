@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
+from coord.health.lag import Lag
+from coord.health.server_network import Contact, ServerNetwork
+from coord.health.voter_tests import VoterTests
 from coord.model.causes import PEER_REFUSALS, Cause, Fault
-from coord.model.lag import Lag
 from coord.model.safe_advice import FREE_SPACE
-from coord.model.server_network import Contact, ServerNetwork
-from coord.model.voter_tests import VoterTests
 
 NO_CONNECTION_ARRIVES: Final = "no connection arrives, although the other direction works"
 TROUBLESHOOTING: Final = "docs/operations/troubleshooting.md"

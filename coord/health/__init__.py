@@ -1,0 +1,10 @@
+"""The rules that judge a cluster's health, shared by the server, the commands and the chart.
+
+- ``lag``, ``meters`` and ``server_network`` hold what a server observes.
+- ``status_views`` reads the servers' status replies.
+- ``caught_up``, ``speeds`` and ``voter_tests`` judge single servers and their links.
+- ``diagnosis`` judges the whole cluster and gives advice.
+- ``stopping`` and ``status_wait`` decide when a server may be stopped and when a wait is over.
+
+The package uses no I/O, clock or randomness, and imports only ``coord.model``.
+"""
