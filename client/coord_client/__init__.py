@@ -1,9 +1,19 @@
 """The asyncio client for coord: ``async with connect("h1:2181,h2:2181") as client``.
 
-``client.py`` has the operations, ``session.py`` the protocol state machine, ``connection.py`` its
-asyncio driver, and ``recipes/`` locks, elections and groups. ``coord_client.sync`` is the blocking
-client. From the server package it imports only ``coord.model``, ``coord.protocol``,
-``coord.tls`` and the version number.
+Programs import from this package and from its public modules:
+
+- ``sync``: the blocking client
+- ``recipes``: locks, elections, groups, queues and schedules
+- ``caches``: local copies of znodes, and live configuration
+- ``discovery``: service registration and lookup
+- ``errors``: the exceptions
+
+The other modules implement what these export. ``client.py`` has the operations, ``session.py`` the
+protocol state machine, and ``connection.py`` its asyncio driver. The packages ``_blocking``,
+``_holds``, ``_network`` and ``_runtime`` are private, and may change in any release.
+
+From the server package, the client imports only ``coord.model``, ``coord.protocol``, ``coord.tls``
+and the version number.
 
 PYTEST_DONT_REWRITE: otherwise pytest warns if a program imports this package before starting it.
 """

@@ -28,6 +28,18 @@ from coord.model.limits import PAGE_CHILDREN_MAX
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
 from coord.protocol.native.client import Reply
+from coord_client._holds.cache_waits import Copies
+from coord_client._holds.guards import GuardedWrites
+from coord_client._holds.work import STOP_TIMEOUT_S, WorkTable
+from coord_client._runtime.forks import check_not_forked, fork_count
+from coord_client._runtime.log import log
+from coord_client._runtime.loops import (
+    FROZEN_CLOCK,
+    at_loop_end,
+    check_loop,
+    is_frozen,
+    running_loop,
+)
 from coord_client.admin import Admin
 from coord_client.arguments import (
     check_function,
@@ -38,14 +50,9 @@ from coord_client.arguments import (
     ttl_ms_of,
 )
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
-from coord_client.copies import Copies
 from coord_client.credentials import checked_credential, checked_credentials
 from coord_client.earlier import get_earlier
-from coord_client.forks import check_not_forked, fork_count
-from coord_client.guards import GuardedWrites
 from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
-from coord_client.log import log
-from coord_client.loops import FROZEN_CLOCK, at_loop_end, check_loop, is_frozen, running_loop
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.puts import Put, commit_with_puts
 from coord_client.retry import backoff_ms
@@ -73,7 +80,6 @@ from coord_client.watches import (
     WatchTable,
     closed_error,
 )
-from coord_client.work import STOP_TIMEOUT_S, WorkTable
 
 T = TypeVar("T")
 

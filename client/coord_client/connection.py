@@ -15,13 +15,9 @@ from typing import Final, Protocol
 
 from coord.model.errors import AuthFailedError, CoordError, ProtocolError
 from coord.model.requests import Auth
-from coord_client.clusters import Action, ClusterChoice, Survey
-from coord_client.hosts import Host, Rotation, shuffled
-from coord_client.log import log, outage_log
-from coord_client.operations import NEVER_MS
-from coord_client.session import NO_FAILURES, ConnectionState, Session
-from coord_client.survey import survey_hosts
-from coord_client.transport import (
+from coord_client._network.cluster_choice import Action, ClusterChoice, Survey
+from coord_client._network.survey import survey_hosts
+from coord_client._network.transport import (
     DIAL_ERRORS,
     DIAL_S,
     Dial,
@@ -30,6 +26,10 @@ from coord_client.transport import (
     random_spread,
     reason_of,
 )
+from coord_client._runtime.log import log, outage_log
+from coord_client.hosts import Host, Rotation, shuffled
+from coord_client.operations import NEVER_MS
+from coord_client.session import NO_FAILURES, ConnectionState, Session
 
 __all__ = [
     "DIAL_S",
@@ -69,7 +69,7 @@ _boot_clock_ns: Final = _find_boot_clock()
 
 
 def _token_for(request: Auth, host: Host, link: Link) -> asyncio.Future[bytes]:
-    from coord_client.kerberos import token_for  # noqa: PLC0415  # Few programs need it.
+    from coord_client._network.kerberos import token_for  # noqa: PLC0415  # Few programs need it.
 
     return token_for(request.credential, host.server_name, link.address)
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final, Generic, Protocol, TypeVar, runtime_checkable
 
 from coord.model.errors import MisuseError
-from coord_client.uwsgi_support import close_despite_threads
-from coord_client.work import is_teardown
+from coord_client._holds.work import is_teardown
+from coord_client._runtime.uwsgi_support import close_despite_threads
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ class _Closable(Protocol):
 
 @runtime_checkable
 class _Client(Protocol):
-    """See ``ending.py``."""
+    """See ``_blocking/ending.py``."""
 
     def interrupt(self) -> None: ...
     def stop(self) -> None: ...

@@ -40,9 +40,9 @@ from coord.protocol.native.client import (
     Reply,
     encode_request,
 )
-from coord_client.clusters import IDENTIFY, Identity
+from coord_client._network.cluster_choice import IDENTIFY, Identity
+from coord_client._network.liveness import Due, Liveness
 from coord_client.credentials import Credentials
-from coord_client.liveness import Due, Liveness
 from coord_client.operations import NEVER_MS, Fate, Kind, Operation, Waiter
 from coord_client.retry import (
     MAYBE_SEQUENCED,

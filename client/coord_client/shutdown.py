@@ -18,8 +18,10 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from coord.model.errors import MisuseError
-from coord_client.log import log
-from coord_client.loops import running_loop
+from coord_client._holds.work import signal_check
+from coord_client._runtime.log import log
+from coord_client._runtime.loops import running_loop
+from coord_client._runtime.threads import green_library
 from coord_client.processes import (
     begin_exit,
     close_before_threads,
@@ -27,8 +29,6 @@ from coord_client.processes import (
     is_signalled,
     other_threads,
 )
-from coord_client.threads import green_library
-from coord_client.work import signal_check
 
 T = TypeVar("T")
 

@@ -29,9 +29,14 @@ from coord.model.errors import MisuseError, OperationTimeoutError
 from coord.model.limits import SESSION_TIMEOUT_MS
 from coord.model.types import ReadLevel
 from coord.model.znode import CreateMode, Stat
-from coord_client import opening, uwsgi_support
+from coord_client import opening
+from coord_client._blocking.callbacks import Listener, time_left_s
+from coord_client._blocking.ending import Ending
+from coord_client._blocking.loop_thread import Background, on_new_thread
+from coord_client._blocking.sync_config import ThreadedConfig
+from coord_client._holds.work import STOP_TIMEOUT_S
+from coord_client._runtime import uwsgi_support
 from coord_client.arguments import check_callable, check_function, checked_result
-from coord_client.background import Background, on_new_thread
 from coord_client.caches import (
     CachedNode,
     CacheUpdate,
@@ -42,7 +47,6 @@ from coord_client.caches import (
     TreeCache,
 )
 from coord_client.caches.config import NO_DEFAULT, Format
-from coord_client.callbacks import Listener, time_left_s
 from coord_client.client import REQUEST_TIMEOUT_S, Client
 from coord_client.discovery import (
     SERVICES_ROOT,
@@ -53,7 +57,6 @@ from coord_client.discovery import (
     ServiceView,
 )
 from coord_client.discovery.retention import RETAIN_S
-from coord_client.ending import Ending
 from coord_client.operations import OperationCancelledError
 from coord_client.processes import PerProcess, check_may_connect, close_at_exit, forget, per_process
 from coord_client.recipes import (
@@ -82,7 +85,6 @@ from coord_client.sync_caches import (
     SyncNodeCache,
     SyncTreeCache,
 )
-from coord_client.sync_config import ThreadedConfig
 from coord_client.sync_discovery import SyncCatalog, SyncService, SyncServiceView
 from coord_client.sync_locks import SyncMultiHold, SyncReadWriteLock
 from coord_client.sync_recipes import (
@@ -108,7 +110,6 @@ from coord_client.sync_work import (
 from coord_client.transaction import Operations, Result
 from coord_client.values import Created, Listing, Node, WatchBatch
 from coord_client.watches import WatchStream
-from coord_client.work import STOP_TIMEOUT_S
 
 __all__ = [
     "CacheUpdate",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Self, TypeVar
 
-from coord_client.background import Background
+from coord_client._blocking.loop_thread import Background
 from coord_client.client import Client
 from coord_client.discovery import Catalog, Instance, Service, ServiceState, ServiceView
 from coord_client.discovery.views import View

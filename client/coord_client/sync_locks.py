@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coord.model.requests import Guard
-from coord_client.background import Background
+from coord_client._blocking.loop_thread import Background
 from coord_client.client import Client
 from coord_client.recipes.mistakes import NEEDS_SIDE, READ_WRITE_ADVICE, Advised
 from coord_client.recipes.multi_lock import MultiHold

@@ -15,10 +15,11 @@ from weakref import WeakKeyDictionary
 
 from coord.model.errors import CoordError, MisuseError
 from coord.model.requests import Guard
+from coord_client._blocking.callbacks import CLOSE_WAIT_S
+from coord_client._blocking.cancellation import Call, Cancellable
+from coord_client._blocking.loop_thread import Background
+from coord_client._holds.work import calling_thread
 from coord_client.arguments import check_function
-from coord_client.background import Background
-from coord_client.callbacks import CLOSE_WAIT_S
-from coord_client.cancellation import Call, Cancellable
 from coord_client.client import Client
 from coord_client.operations import OperationCancelledError
 from coord_client.recipes import Group, GroupView, Hold, LeaderElection, Lock, Membership
@@ -35,7 +36,6 @@ from coord_client.recipes.mistakes import (
 )
 from coord_client.session import ConnectionState
 from coord_client.statements import BLOCKING_ONLY
-from coord_client.work import calling_thread
 
 S = TypeVar("S")
 T = TypeVar("T")

@@ -8,16 +8,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from coord_client._blocking.cancellation import Cancellable
+from coord_client._blocking.loop_thread import Background, Worker
+from coord_client._holds.work import finish
 from coord_client.arguments import check_function
-from coord_client.background import Background, Worker
-from coord_client.cancellation import Cancellable
 from coord_client.client import Client
 from coord_client.operations import OperationCancelledError
 from coord_client.recipes import RunRecord, ScheduledRun, Scheduler
 from coord_client.recipes.mistakes import call_work
 from coord_client.session import ConnectionState
 from coord_client.sync_recipes import SyncHold, for_this_thread
-from coord_client.work import finish
 
 _THREAD_NAME: Final = "coord-scheduled-run"
 

@@ -10,9 +10,9 @@ from typing import Final
 
 from coord.model.errors import CoordError
 from coord.model.work_queues import DeadLetter
+from coord_client._blocking.cancellation import Cancellable
+from coord_client._blocking.loop_thread import Background, on_new_thread
 from coord_client.arguments import check_function
-from coord_client.background import Background, on_new_thread
-from coord_client.cancellation import Cancellable
 from coord_client.client import Client
 from coord_client.recipes.barrier import Barrier, DoubleBarrier
 from coord_client.recipes.counter import Counter

@@ -24,9 +24,9 @@ from typing import Any, Final, TypeVar
 from coord import __version__
 from coord.model import errors
 from coord.model.requests import Exists, Multi, Request
+from coord_client._runtime.log import log
+from coord_client._runtime.threads import in_application
 from coord_client.hosts import Host
-from coord_client.log import log
-from coord_client.threads import in_application
 
 T = TypeVar("T")
 Attributes = dict[str, str | int]

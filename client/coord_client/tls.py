@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from coord.model.errors import ConfigError
 from coord.tls.files import Location, TlsFiles, configure
-from coord_client.log import log
+from coord_client._runtime.log import log
 
 CHECK_INTERVAL_S: Final = 1.0
 """A burst of connections reads the files only once."""

@@ -27,8 +27,8 @@ from coord.model.events import Change, ChangeKind
 from coord.model.requests import ListWatch, Request, Unwatch, Watch
 from coord.model.znode import Stat
 from coord.protocol.native.client import CancelledPush, Incoming, Reply, StreamPush
-from coord_client.forks import check_not_forked, fork_count
-from coord_client.loops import check_loop, running_loop
+from coord_client._runtime.forks import check_not_forked, fork_count
+from coord_client._runtime.loops import check_loop, running_loop
 from coord_client.operations import NEVER_MS, Kind, Operation
 from coord_client.statements import ASYNC_ONLY
 from coord_client.values import ListedNode, WatchBatch, WatchChange

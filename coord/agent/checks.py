@@ -21,7 +21,7 @@ from coord.agent.shell import SHELL, kill_group, lists_processes, shell_environm
 from coord.model.errors import BadArgumentsError, ConfigError
 from coord.model.instances import parse_endpoint
 from coord.model.text import printable
-from coord_client.work import finish
+from coord_client._holds.work import finish
 
 INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 2.0

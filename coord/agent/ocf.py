@@ -22,8 +22,8 @@ from coord.agent.shell import kill_group
 from coord.agent.tasks import MissingFileError, connection_environment
 from coord.model.errors import ConfigError
 from coord.model.user_input import parse_duration_s
+from coord_client._holds.work import finish
 from coord_client.recipes.sequence import first_of
-from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.tasks import Report

@@ -17,7 +17,7 @@ from coord.model import errors
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord.model.paths import check_path
 from coord_client import Client, ConnectionState, Service
-from coord_client.work import finish
+from coord_client._holds.work import finish
 
 DRAIN_S: Final = 5.0
 GRACE_S: Final = 10.0

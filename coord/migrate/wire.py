@@ -17,8 +17,8 @@ from coord.model.errors import AuthFailedError, ConnectionLostError, ProtocolErr
 from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import KIB
 from coord.protocol.zookeeper.jute import INT, Body, packed_buffer, packed_string
+from coord_client._network.kerberos import parse_login, sasl_login
 from coord_client.hosts import Host
-from coord_client.kerberos import parse_login, sasl_login
 
 T = TypeVar("T")
 

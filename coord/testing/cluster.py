@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from coord.model.errors import MisuseError
 from coord.testing.controller import Controller
 from coord_client import Client, ConnectionState
-from coord_client.loops import FROZEN_CLOCK, is_frozen, use_real_clock
+from coord_client._runtime.loops import FROZEN_CLOCK, is_frozen, use_real_clock
 from coord_client.sync import SyncClient
 
 T = TypeVar("T")

@@ -20,10 +20,10 @@ from coord.cli.agent.cron import parse_schedule
 from coord.model.errors import ConfigError
 from coord.model.znode import CreateMode
 from coord_client import Scheduler, connect
+from coord_client._holds.work import STOP_TIMEOUT_S
 from coord_client.recipes.scheduling.history import COUNT_MAX, History, RunRecord
 from coord_client.recipes.scheduling.schedule import Schedule
 from coord_client.recipes.scheduling.store import read_history
-from coord_client.work import STOP_TIMEOUT_S
 from tests.support.polling import HANG_AFTER_S, until
 
 MINUTELY = Schedule.parse("* * * * *")

@@ -19,7 +19,7 @@ from coord.model.errors import (
     OperationTimeoutError,
 )
 from coord_client import Client, ConnectionState, digest_id, errors
-from coord_client.clusters import IDENTIFY
+from coord_client._network.cluster_choice import IDENTIFY
 from coord_client.credentials import CREDENTIALS_MAX
 from coord_client.settings import SessionSettings
 from coord_client.sync import SyncClient

@@ -10,15 +10,8 @@ import pytest
 from django.utils.asyncio import async_unsafe
 
 from coord.testing import Cluster
-from coord_client import (
-    CacheChange,
-    ConnectionState,
-    DecodeError,
-    callbacks,
-    sync,
-    sync_caches,
-    sync_config,
-)
+from coord_client import CacheChange, ConnectionState, DecodeError, sync, sync_caches
+from coord_client._blocking import callbacks, sync_config
 from coord_client.errors import OperationTimeoutError
 
 HANG_S = 60

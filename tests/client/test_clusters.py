@@ -13,8 +13,8 @@ from coord.node.gateway.watches import subtrees
 from coord.protocol.native.client import Reply
 from coord.raft import Incarnation, Member, NodeId
 from coord_client import Client, ConnectionState, Group, Lock
-from coord_client.clusters import Identity
-from coord_client.survey import GRACE_S
+from coord_client._network.cluster_choice import Identity
+from coord_client._network.survey import GRACE_S
 from tests.support.client.helpers import client_of, on_both_lock_paths, settle, until
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import fast_in_virtual_time, now_ms

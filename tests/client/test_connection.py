@@ -17,10 +17,11 @@ from typing import Any
 import pytest
 
 from coord.model.errors import OperationTimeoutError
-from coord_client import Client, connect, transport
+from coord_client import Client, connect
+from coord_client._network import transport
+from coord_client._network.resolver import Resolver
 from coord_client.connection import boot_clock_ms, random_spread
 from coord_client.hosts import Host
-from coord_client.resolver import Resolver
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time
 
@@ -171,7 +172,7 @@ async def test_the_last_answer_serves_while_dns_is_slow_or_down(monkeypatch):
         raise socket.gaierror(code, "no answer")
 
     monkeypatch.setattr(socket, "getaddrinfo", fail)
-    monkeypatch.setattr("coord_client.resolver.PATIENCE_S", 60)
+    monkeypatch.setattr("coord_client._network.resolver.PATIENCE_S", 60)
     code = socket.EAI_AGAIN
     for _ in range(2):
         assert await resolver.addresses(host, timeout_s=60) == known

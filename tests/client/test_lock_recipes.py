@@ -29,7 +29,7 @@ from coord_client import (
     errors,
     sync,
 )
-from coord_client.background import Background
+from coord_client._blocking.loop_thread import Background
 from coord_client.session import Session
 
 

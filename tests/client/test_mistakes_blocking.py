@@ -14,7 +14,8 @@ import sys
 import pytest
 
 from coord.testing import Cluster
-from coord_client import LiveConfig, NodeCache, Service, ServiceView, background, sync
+from coord_client import LiveConfig, NodeCache, Service, ServiceView, sync
+from coord_client._blocking import loop_thread
 from coord_client.errors import BadArgumentsError, MisuseError, OperationTimeoutError
 from tests.support.client.helpers import WRONG_WITH
 
@@ -179,7 +180,7 @@ def test_mistake_raises(hosts, name):
 @pytest.mark.parametrize("name", LOGGED)
 def test_mistake_is_logged_once(hosts, name, caplog, monkeypatch):
     """These have no caller to raise to, or must keep returning what they did."""
-    monkeypatch.setattr(background, "_LOOP_BLOCKED_S", 0.01)
+    monkeypatch.setattr(loop_thread, "_LOOP_BLOCKED_S", 0.01)
     mistake, advice = LOGGED[name]
     with sync.connect(hosts) as client:
         mistake(client)

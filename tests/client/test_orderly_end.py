@@ -527,7 +527,7 @@ def test_closing_a_client_after_its_event_loop(cluster, step, has_work, is_block
 
 def test_the_event_loop_ends_just_after_a_deferred_release(cluster, monkeypatch, step):
     """The client had yet to notice the release, and the thread that took it over never ended."""
-    monkeypatch.setattr("coord_client.work.POLL_S", 0.2)  # This widens the race.
+    monkeypatch.setattr("coord_client._holds.work.POLL_S", 0.2)  # This widens the race.
     threads = set(threading.enumerate())
 
     async def use():

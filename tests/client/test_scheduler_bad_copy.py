@@ -10,7 +10,7 @@ import math
 import pytest
 
 from coord_client import errors
-from coord_client.work import signal_check
+from coord_client._holds.work import signal_check
 from tests.client.scheduling import StuckPool, copy_of, fail, history, ignore_cancellation, succeed
 from tests.support.client.helpers import until
 from tests.support.client.virtual import fast_in_virtual_time, now_ms

@@ -16,7 +16,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from coord_client import sync, uwsgi_support
+from coord_client import sync
+from coord_client._runtime import uwsgi_support
 from tests.support.cluster.processes import free_port
 from tests.support.polling import HANG_AFTER_S, wait_until
 

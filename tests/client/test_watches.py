@@ -19,7 +19,7 @@ from coord.model.errors import (
 from coord.node.gateway.watches import subtrees
 from coord.protocol.native.server import NativeCodec
 from coord_client import ChangeKind, WatchBatch, WatchStream, watches
-from coord_client.clusters import IDENTIFY
+from coord_client._network.cluster_choice import IDENTIFY
 from tests.support.client.helpers import client_of, settle, until
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time

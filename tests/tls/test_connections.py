@@ -13,9 +13,9 @@ from coord.app.tls import ServerTls
 from coord.tls import acceptor as accepting
 from coord.tls.stream import dial
 from coord_client import tls as client_tls
+from coord_client._network.transport import Link, TcpDialer
 from coord_client.hosts import Host
 from coord_client.tls import tls_context
-from coord_client.transport import Link, TcpDialer
 from tests.support.polling import until
 from tests.support.tls.pki import Pki, configured
 

@@ -20,9 +20,9 @@ from coord.model.errors import (
 )
 from coord.model.instances import SERVICES_ROOT, Instance
 from coord.model.recipes import drain_marker_of
+from coord_client._runtime.log import log
 from coord_client.client import Client
 from coord_client.discovery.views import service_path
-from coord_client.log import log
 from coord_client.recipes.group import Group, Membership
 from coord_client.recipes.hold import give_back, release_on_exit
 from coord_client.recipes.sequence import steps_of

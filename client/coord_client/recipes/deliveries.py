@@ -30,7 +30,7 @@ from coord.model.paths import parent_of
 from coord.model.recipes import sequence_of
 from coord.model.work_queues import LETTER, DeadLetter, letter_of
 from coord.model.znode import CreateMode
-from coord_client.log import log
+from coord_client._runtime.log import log
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.repair import report_stray
 from coord_client.values import Created

@@ -23,9 +23,10 @@ from coord.model.errors import (
 )
 from coord.model.paths import join
 from coord.model.recipes import HOLDER, refuse_beside_line
+from coord_client._holds.work import closing_error
+from coord_client._runtime.log import log
 from coord_client.arguments import check_function
 from coord_client.client import Client
-from coord_client.log import log
 from coord_client.recipes.hold import Hold
 from coord_client.recipes.lock import Holder, Lock
 from coord_client.recipes.mistakes import await_work
@@ -33,7 +34,6 @@ from coord_client.recipes.sequence import claim
 from coord_client.retry import BACKOFF_MS_MAX, failed_term_pause_ms
 from coord_client.session import ConnectionState
 from coord_client.statements import enterable
-from coord_client.work import closing_error
 
 _TEMPORARY = (
     ConnectionLostError,

@@ -12,10 +12,10 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar, cast
 
 from coord.model.errors import MisuseError
+from coord_client._holds.work import Work
 from coord_client.client import Client
 from coord_client.recipes.repair import warn_once
 from coord_client.statements import refused
-from coord_client.work import Work
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")

@@ -24,9 +24,9 @@ from coord.model.errors import (
 from coord.model.paths import name_of
 from coord.model.recipe_steps import checked_member_name
 from coord.model.recipes import MARKS
+from coord_client._runtime.log import log
 from coord_client.arguments import check_function, checked_data, checked_path
 from coord_client.client import Client
-from coord_client.log import log
 from coord_client.recipes.assignment import assign
 from coord_client.recipes.directory import Directory, checked_int
 from coord_client.recipes.group import Group, GroupView

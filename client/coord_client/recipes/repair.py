@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from coord_client._runtime.log import log
 from coord_client.client import Client
-from coord_client.log import log
 
 _REPORTED_MAX: Final = 1_000
 """A client gives this many different warnings at most, which bounds its log and its memory."""

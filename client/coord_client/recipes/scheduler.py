@@ -15,9 +15,10 @@ from typing import Final
 from coord.model.acl import Acl
 from coord.model.errors import BadArgumentsError, CoordError, MisuseError
 from coord.model.text import printable
+from coord_client._holds.work import finish
+from coord_client._runtime.log import log
 from coord_client.arguments import check_function
 from coord_client.client import Client
-from coord_client.log import log
 from coord_client.recipes.directory import checked_int
 from coord_client.recipes.mistakes import await_work
 from coord_client.recipes.scheduling.history import KEEP_MAX, RunRecord
@@ -26,7 +27,6 @@ from coord_client.recipes.scheduling.runner import JobSettings, Runner, Schedule
 from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
 from coord_client.recipes.scheduling.store import directory_of, read_history
 from coord_client.recipes.sequence import first_of
-from coord_client.work import finish
 
 _DETAIL_BYTES: Final = 200
 """The longest history must fit in a znode even if every run has failed."""

@@ -32,10 +32,11 @@ from coord.model.paths import name_of
 from coord.model.recipe_steps import cause_of
 from coord.model.types import ReadLevel
 from coord.model.work_queues import FEW_ITEMS, ITEM, WORK_QUEUE, DeadLetter, add_item, requeue
+from coord_client._holds.cache_waits import naming_copies
+from coord_client._holds.work import is_shutdown
+from coord_client._runtime.loops import check_loop
 from coord_client.arguments import checked_data
 from coord_client.client import Client
-from coord_client.copies import naming_copies
-from coord_client.loops import check_loop
 from coord_client.operations import Kind
 from coord_client.recipes.deliveries import Claims, Deliveries, Delivery
 from coord_client.recipes.directory import Directory, checked_int
@@ -45,7 +46,6 @@ from coord_client.session import ConnectionState
 from coord_client.statements import ASYNC_ONLY, enterable
 from coord_client.transaction import Operations
 from coord_client.values import Created
-from coord_client.work import is_shutdown
 
 PRIORITY: Final = 100
 PRIORITY_MAX: Final = 999

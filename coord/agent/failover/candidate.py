@@ -19,9 +19,9 @@ from coord.model.errors import ConfigError, CoordError
 from coord.model.paths import join
 from coord.model.recipes import HOLDER
 from coord_client import ConnectionState
+from coord_client._holds.work import finish
 from coord_client.recipes import LeaderElection
 from coord_client.recipes.sequence import first_of
-from coord_client.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.failover.commands import Commands

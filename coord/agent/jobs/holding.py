@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 from coord.agent.jobs.job import Job
-from coord_client.work import finish
+from coord_client._holds.work import finish
 
 if TYPE_CHECKING:
     from coord_client.recipes import Hold

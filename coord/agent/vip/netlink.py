@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from pyroute2 import AsyncIPRoute, NetlinkError
 
 from coord.agent.vip.settings import Address, Binding
-from coord_client.work import finish
+from coord_client._holds.work import finish
 
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFHWADDR: Final = 0x8927

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from coord.agent.failover.election import ResourceError
 from coord.agent.failover.watchdog import Watchdog
 from coord.agent.shell import find_program
-from coord_client.work import finish
+from coord_client._holds.work import finish
 
 if TYPE_CHECKING:
     from coord.agent.vip.settings import Binding

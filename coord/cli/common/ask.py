@@ -27,8 +27,8 @@ from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial
+from coord_client._network.kerberos import token_for
 from coord_client.hosts import SOCKET_PREFIX, Host, parse_connect_string, parse_host
-from coord_client.kerberos import token_for
 
 _READ_BYTES: Final = 1 << 16
 SERVER_REQUIRES_TLS: Final = "the server requires TLS: use --tls-dir or COORD_TLS_DIR"

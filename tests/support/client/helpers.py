@@ -12,8 +12,8 @@ import pytest
 from coord.model.features import LOCK_WAITER_LEVEL
 from coord.store.apply.applied import ApplyLimits
 from coord_client import Client
+from coord_client._holds.work import STOP_TIMEOUT_S
 from coord_client.settings import SessionSettings
-from coord_client.work import STOP_TIMEOUT_S
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import now_ms
 

@@ -26,7 +26,7 @@ from coord.model.znode import Stat
 from coord.node.periodic import UPKEEP_MS
 from coord.protocol.framing import FrameSplitter, frame
 from coord.protocol.native.server import NativeCodec
-from coord_client.clusters import IDENTIFY
+from coord_client._network.cluster_choice import IDENTIFY
 from tests.support.node import accounts
 from tests.support.node.single import Single, create
 

@@ -24,7 +24,7 @@ from coord.model.errors import (
 )
 from coord.model.kerberos import Naming, UnverifiedTokenError, ticket_id
 from coord_client import CreateMode, connect, digest_id
-from coord_client.kerberos import token_for
+from coord_client._network.kerberos import token_for
 from tests.support.cluster.processes import ServedNode, initial_members
 from tests.support.polling import wait_until
 from tests.support.realm import REALM, SERVICE

@@ -14,7 +14,7 @@ from coord.config.zookeeper.translate import Local, translate
 from coord.model.errors import AuthFailedError, BadArgumentsError, ConfigError
 from coord.model.kerberos import TOKEN_BYTES_MAX, Naming, Step, parse_rules
 from coord.model.requests import Auth
-from coord_client.kerberos import Login, parse_login, token_for
+from coord_client._network.kerberos import Login, parse_login, token_for
 from tests.support.node import zookeeper as zk
 from tests.support.node.single import Single
 from tests.support.zookeeper import jute

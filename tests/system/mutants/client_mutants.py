@@ -8,7 +8,7 @@ from tests.system.mutants.mutant import Edit, Mutant, one
 
 _SESSION = "coord_client.session"
 _OPERATIONS = "coord_client.operations"
-_LIVENESS = "coord_client.liveness"
+_LIVENESS = "coord_client._network.liveness"
 _WATCHES = "coord_client.watches"
 _SEQUENCE = "coord_client.recipes.sequence"
 _STEPS = "coord.model.recipe_steps"

@@ -15,8 +15,8 @@ import pytest
 
 from coord.node.gateway.sessions import takeover
 from coord_client import LeaderElection
+from coord_client._network.liveness import Liveness
 from coord_client.connection import Connector
-from coord_client.liveness import Liveness
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.contenders import is_held

@@ -27,6 +27,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.recipes import ForeignPathError
+from coord_client._holds.work import POLL_S, Work, finish, wait_despite_cancellation
 from coord_client.client import Client
 from coord_client.recipes.directory import Directory
 from coord_client.recipes.hold import Hold, release_on_exit
@@ -37,7 +38,6 @@ from coord_client.recipes.scheduling.history import History, RunRecord
 from coord_client.recipes.scheduling.schedule import INTERVAL_MAX_S, Schedule
 from coord_client.session import ConnectionState
 from coord_client.values import Created
-from coord_client.work import POLL_S, Work, finish, wait_despite_cancellation
 
 AHEAD_S: Final = 60.0
 """A history that reaches this far into the future was written with a wrong clock."""

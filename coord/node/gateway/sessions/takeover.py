@@ -7,8 +7,8 @@ with the generation of the closed connection. Every attach increments the genera
 has no effect if the client has reached any server meanwhile.
 
 This breaks the promise of the client's last heartbeat. In return, the client gives up its holds
-before the period ends unless it has attached again (see ``coord_client.liveness``). Nothing here is
-replicated: if this server fails during the period, the session times out as usual.
+before the period ends unless it has attached again (see ``coord_client._network.liveness``).
+Nothing here is replicated: if this server fails during the period, the session times out as usual.
 """
 
 from __future__ import annotations

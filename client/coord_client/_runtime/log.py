@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from coord.model.text import printable
-from coord_client.threads import application_relay
+from coord_client._runtime.threads import application_relay
 
 
 def _escape(record: logging.LogRecord) -> bool:

@@ -9,9 +9,9 @@ from typing import Final
 
 from coord.model.errors import ProtocolError
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
-from coord_client.clusters import IDENTIFY, Identity, Survey
+from coord_client._network.cluster_choice import IDENTIFY, Identity, Survey
+from coord_client._network.transport import DIAL_ERRORS, Dial, Link, TcpDialer, reason_of
 from coord_client.hosts import Host
-from coord_client.transport import DIAL_ERRORS, Dial, Link, TcpDialer, reason_of
 
 GRACE_S: Final = 0.5
 """How long the other hosts may take after a usable one has answered. This is all that a frozen or

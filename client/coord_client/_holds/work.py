@@ -21,7 +21,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Protocol, TypeVar
 
 from coord.model.errors import ConnectionLostError, MisuseError
-from coord_client.executors import (
+from coord_client._holds.executors import (
     Activities,
     ExecutorCall,
     abandoned_workers,
@@ -31,8 +31,8 @@ from coord_client.executors import (
     observe_calls,
     running_calls,
 )
-from coord_client.log import log
-from coord_client.loops import is_ended_by_ctrl_c
+from coord_client._runtime.log import log
+from coord_client._runtime.loops import is_ended_by_ctrl_c
 
 T = TypeVar("T")
 Owner = asyncio.Task[Any] | threading.Thread | None

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
 
-from coord_client.background import Background
+from coord_client._blocking.loop_thread import Background
 from coord_client.operations import OperationCancelledError
 
 T = TypeVar("T")

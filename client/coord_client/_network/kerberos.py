@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.model.errors import AuthFailedError, BadArgumentsError, ConnectionLostError
 from coord.model.kerberos import NO_SECURITY_LAYER
-from coord_client.threads import offload, original
+from coord_client._runtime.threads import offload, original
 
 _KDC_UNREACHABLE: Final = 0x96C73A9C
 

@@ -12,8 +12,8 @@ import time
 from functools import partial
 from typing import Final
 
+from coord_client._runtime.threads import offload, original
 from coord_client.hosts import Host
-from coord_client.threads import offload, original
 
 KEPT_S: Final = 60.0
 """For how long after a lookup began its answer may serve a later dial."""

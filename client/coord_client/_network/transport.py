@@ -15,9 +15,9 @@ from typing import Final, Protocol, cast
 
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial_with
-from coord_client.forks import private_socket
+from coord_client._network.resolver import Resolver
+from coord_client._runtime.forks import private_socket
 from coord_client.hosts import Host, shuffled
-from coord_client.resolver import Resolver
 
 DIAL_S: Final = 1.5
 """How long a name may take to resolve, and one address to accept a connection and finish TLS."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coord.model.errors import OperationTimeoutError
-from coord_client.log import log
+from coord_client._runtime.log import log
 
 _SLOW_S: Final = 10.0
 _CATCH_UP_S: Final = 0.5

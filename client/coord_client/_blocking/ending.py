@@ -8,10 +8,10 @@ from collections.abc import Callable
 from functools import partial
 
 from coord_client import processes
-from coord_client.background import Background, on_new_thread
+from coord_client._blocking.loop_thread import Background, on_new_thread
+from coord_client._holds.work import POLL_S, Work, is_teardown
+from coord_client._runtime.log import log
 from coord_client.client import Client
-from coord_client.log import log
-from coord_client.work import POLL_S, Work, is_teardown
 
 
 class Ending:

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from coord_client.log import log
+from coord_client._runtime.log import log
 
 _THREADS_WAIT_S: Final = 0.5
 

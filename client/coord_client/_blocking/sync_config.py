@@ -18,11 +18,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Self, TypeVar
 
 from coord.model.errors import MisuseError
-from coord_client.background import Background, Worker
+from coord_client._blocking.callbacks import BACKLOG_MAX, SLOW_S
+from coord_client._blocking.loop_thread import Background, Worker
+from coord_client._holds.cache_waits import is_decoder
+from coord_client._runtime.log import log
 from coord_client.caches import CachedNode, CacheUpdate, ConfigValues, DecodeError, LiveConfig
-from coord_client.callbacks import BACKLOG_MAX, SLOW_S
-from coord_client.copies import is_decoder
-from coord_client.log import log
 
 T = TypeVar("T")
 

@@ -13,12 +13,13 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from coord.model.errors import MisuseError
-from coord_client.callbacks import CallbackThread
-from coord_client.forks import check_not_forked, fork_count
-from coord_client.green import Channel, Mailbox, own_hub
-from coord_client.log import log
-from coord_client.loops import running_loop, use_real_clock
-from coord_client.threads import (
+from coord_client._blocking.callbacks import CallbackThread
+from coord_client._blocking.greenlets import Channel, Mailbox, own_hub
+from coord_client._holds.work import Waits
+from coord_client._runtime.forks import check_not_forked, fork_count
+from coord_client._runtime.log import log
+from coord_client._runtime.loops import running_loop, use_real_clock
+from coord_client._runtime.threads import (
     green_library,
     in_application,
     native_lock,
@@ -27,7 +28,6 @@ from coord_client.threads import (
     relays,
     start_native,
 )
-from coord_client.work import Waits
 
 T = TypeVar("T")
 

@@ -15,9 +15,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from coord_client.forks import fork_count
-from coord_client.log import log
-from coord_client.threads import Library, original
+from coord_client._runtime.forks import fork_count
+from coord_client._runtime.log import log
+from coord_client._runtime.threads import Library, original
 
 T = TypeVar("T")
 

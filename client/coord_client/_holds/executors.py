@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, Final, NamedTuple, cast
 from weakref import WeakSet
 
-from coord_client.threads import original
+from coord_client._runtime.threads import original
 
 _SECOND_LOOK_S: Final = 0.000_2
 _THREAD_POOLS: Final = "concurrent.futures.thread"
