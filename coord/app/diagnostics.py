@@ -5,7 +5,7 @@ from __future__ import annotations
 import stat
 from collections import Counter
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from coord.config import loader
 from coord.config.comparison import security_settings, shared_settings
@@ -16,6 +16,7 @@ from coord.store.engine.file_system import is_remote, kind_of
 
 if TYPE_CHECKING:
     from coord.config import Config
+    from coord.health.reports import LoopbackOperators, ProcessDiagnostics, Usage
     from coord.node.node import Node
     from coord.server.listener import ClientListener
 
@@ -30,7 +31,7 @@ class ProcessInfo:
         self._node = node
         self._listener = listener
         file_system = kind_of(config.node.dir)
-        self._fixed = {
+        self._fixed: ProcessDiagnostics = {
             "settings": shared_settings(config),
             "security": security_settings(config),
             "file_system": file_system,
@@ -40,11 +41,11 @@ class ProcessInfo:
             "connections_configured": config.plain["limits.connections_max"],
         }
 
-    def collect(self) -> dict[str, Any]:
+    def collect(self) -> ProcessDiagnostics:
         """The settings, and the current use of connections, quota and files."""
         config, node, listener = self._config, self._node, self._listener
         limits = config.limits
-        usage = {
+        usage: Usage = {
             "connections": [listener.connections, limits.connections_max],
             "quota": [node.store.machine.data_bytes, config.storage.quota_bytes],
         }
@@ -55,7 +56,7 @@ class ProcessInfo:
         mode = None
         with suppress(OSError):
             mode = stat.S_IMODE(config.node.dir.stat().st_mode)
-        measured = {
+        measured: ProcessDiagnostics = {
             "usage": usage,
             "open_files": files,
             "directory_mode": mode,
@@ -63,7 +64,7 @@ class ProcessInfo:
         }
         return {**self._fixed, **measured, "loopback": self._loopback_operators()}
 
-    def _loopback_operators(self) -> dict[str, Any] | None:
+    def _loopback_operators(self) -> LoopbackOperators | None:
         """None if a loopback address makes nobody an operator. Otherwise, how many applications
         are connected from each, and whether the server is meant for this host only."""
         config, node = self._config, self._node

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from coord.app import wiring, words
 from coord.app.collector import YoungCollector
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from coord.app.parts import Parts
     from coord.app.tls import ServerTls
     from coord.config import Config
+    from coord.health.reports import ProcessDiagnostics
     from coord.node.gateway.auth.audit import Audit
     from coord.node.peers.transport import PeerTransport
     from coord.raft.types import SnapshotMeta
@@ -100,7 +101,7 @@ class NodeHost:
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
         self._scrubber.look_into(meta)
 
-    def process_info(self) -> dict[str, Any]:
+    def process_info(self) -> ProcessDiagnostics:
         return self._process_info.collect()
 
     def refused_connections(self) -> int:

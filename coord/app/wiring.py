@@ -8,13 +8,14 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import coord
 from coord.app.parts import NodeLoop, Parts
 from coord.app.waiting import INSTANCE
 from coord.config.loader import is_loopback
 from coord.config.parsers import optional_digest
+from coord.health.reports import NetworkStatus
 from coord.health.server_network import Contact, ServerNetwork
 from coord.model.errors import ConfigError, CorruptionError, ForeignDataError, OverloadedError
 from coord.model.features import FEATURE_LEVEL
@@ -321,7 +322,7 @@ def make_node(
     )
     store.attach(loop.call_soon_threadsafe, writer)
 
-    def network_status() -> dict[str, Any]:
+    def network_status() -> NetworkStatus:
         return {
             "tls": tls.status() if tls else None,
             "link_faults": transport.link_faults(),

@@ -2,6 +2,7 @@
 
 - ``lag``, ``meters`` and ``server_network`` hold what a server observes.
 - ``status_views`` reads the servers' status replies.
+- ``reports`` declares what they send to ``coord doctor`` and ``coord top``.
 - ``caught_up``, ``speeds`` and ``voter_tests`` judge single servers and their links.
 - ``diagnosis`` judges the whole cluster and gives advice.
 - ``stopping`` and ``status_wait`` decide when a server may be stopped and when a wait is over.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from coord.health.reports import ProcessDiagnostics
     from coord.raft.types import SnapshotMeta
 
 
@@ -20,7 +21,7 @@ class NoHost:
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
         pass
 
-    def process_info(self) -> dict[str, Any]:
+    def process_info(self) -> ProcessDiagnostics:
         return {}
 
     def refused_connections(self) -> int:

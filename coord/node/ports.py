@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from coord.health.reports import ProcessDiagnostics
     from coord.model.errors import CoordError
     from coord.model.events import WatchEvent
     from coord.raft.types import Membership, NodeId, SnapshotMeta
@@ -71,7 +72,7 @@ class Host(Protocol):
         """A follower could not use this snapshot, so its file may be damaged."""
         ...
 
-    def process_info(self) -> dict[str, Any]:
+    def process_info(self) -> ProcessDiagnostics:
         """The diagnostics that only the process knows: settings, files and connections."""
         ...
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from coord.health.reports import NetworkStatus
 from coord.model.authorization import FIRST_USER, NO_USERS, Operators, Who, login_required
 from coord.model.causes import Cause
 from coord.model.errors import NoAuthError
@@ -84,9 +85,8 @@ class NodeSettings:
     ephemerals_per_session_max: int = EPHEMERALS_PER_SESSION_MAX
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
     watch_bytes_max: int = WATCH_BYTES_MAX
-    network_status: Callable[[], dict[str, Any]] = field(default=dict, repr=False)
-    """Returns the status fields that ``coord.app`` supplies: ``tls``, ``link_faults``,
-    ``instance`` and the data ``directory``."""
+    network_status: Callable[[], NetworkStatus] = field(default=NetworkStatus, repr=False)
+    """Returns the status fields that ``coord.app`` supplies."""
 
     @property
     def grace_ms(self) -> int:

@@ -16,6 +16,7 @@ from coord.cli.cluster.reports import NOT_JOINED, Report
 from coord.cli.common import ask
 from coord.cli.common.context import Target
 from coord.health import caught_up, diagnosis, status_views
+from coord.health.reports import ServerReport
 from coord.health.server_network import Contact
 from coord.health.status_views import MemberView
 from coord.model.causes import Cause
@@ -250,7 +251,7 @@ class Poller:
         op = DIAGNOSTICS if self._op == STATUS else self._op
         sent_ms, began_s = time.time() * 1_000, time.monotonic()
         try:
-            details = (await channel.ask(op, arguments))[0]
+            details: ServerReport = (await channel.ask(op, arguments))[0]
         except UnimplementedError:
             if status is None:
                 raise

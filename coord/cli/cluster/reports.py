@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from coord.cli.common.ask import Answer
+from coord.health.reports import Activity, Diagnostics
 from coord.health.status_views import NodeView
 from coord.model.causes import Cause
 
@@ -22,7 +23,8 @@ class Report:
     id: int = 0
     """0 for an address that did not answer and is not known as a member's."""
     status: Mapping[str, Any] = field(default_factory=dict)
-    details: Mapping[str, Any] = field(default_factory=dict)
+    details: Mapping[str, object] = field(default_factory=dict)
+    """Read its keys through ``diagnostics`` or ``activity``, so that mypy checks them."""
     error: str = ""
     via: str = ""
     """The address of the server that fetched the report; empty if it came directly."""
@@ -35,6 +37,16 @@ class Report:
     """The "host:port" from which the report was requested; empty on a Unix socket."""
     cause: Cause = Cause.NONE
     """As in ``Answer``."""
+
+    @property
+    def diagnostics(self) -> Diagnostics:
+        """The ``details`` of a diagnostics request. Check first that there are any."""
+        return cast(Diagnostics, self.details)
+
+    @property
+    def activity(self) -> Activity:
+        """The ``details`` of an activity request. Check first that there are any."""
+        return cast(Activity, self.details)
 
     @property
     def is_frozen(self) -> bool:

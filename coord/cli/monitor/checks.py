@@ -14,6 +14,7 @@ from coord.cli.common.output import elapsed, moment, size
 from coord.cli.monitor import kerberos_report, loopback_report
 from coord.config import comparison
 from coord.health import diagnosis, status_views
+from coord.health.reports import Diagnostics, LimitName
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
 from coord.model.text import servers_listed
@@ -32,7 +33,7 @@ OFFSET_MS_MAX: Final = 1_000
 DAY_MS: Final = 86_400_000
 FREE_BYTES_MIN: Final = 1_024 * MIB
 
-_LIMITS: Final = {
+_LIMITS: Final[dict[LimitName, tuple[str, str]]] = {
     "connections": ("connections", "limits.connections_max"),
     "connections_per_address": (
         "connections from one address",
@@ -209,7 +210,7 @@ def _versions(reports: Sequence[Report]) -> Results:
 
 def _settings(reports: Sequence[Report]) -> Results:
     yield from (_missing(report) for report in reports if report.id and not report.details)
-    told = {report.id: report.details for report in reports if "settings" in report.details}
+    told = {it.id: it.diagnostics for it in reports if "settings" in it.diagnostics}
     if len(told) < 2:
         if len([report for report in reports if report.id]) == 1 and told:
             yield Result(OK, "there is only one server")
@@ -237,10 +238,11 @@ def _settings(reports: Sequence[Report]) -> Results:
         yield Result(OK, f"{count} settings are equal", "", tuple(told))
 
 
-def _unreported_settings(told: Mapping[int, Mapping[str, Any]]) -> Results:
+def _unreported_settings(told: Mapping[int, Diagnostics]) -> Results:
     """Name the settings that a server omits, although this release or another server has them."""
-    for part, for_operators in ("settings", False), ("security", True):
-        shown = {server: it[part] for server, it in told.items() if it[part] is not None}
+    shared = {server: it["settings"] for server, it in told.items()}
+    security = {server: it["security"] for server, it in told.items() if it["security"] is not None}
+    for shown, for_operators in (shared, False), (security, True):
         expected = set(comparison.compared(for_operators=for_operators)).union(*shown.values())
         for server, reported in shown.items():
             if missing := sorted(expected.difference(reported)):
@@ -252,7 +254,7 @@ def _unreported_settings(told: Mapping[int, Mapping[str, Any]]) -> Results:
 def _clocks(reports: Sequence[Report]) -> Results:
     """A server read its clock at some time during the round trip, which bounds its offset."""
     yield from (_missing(report) for report in reports if report.id and not report.details)
-    upper = {it.id: it.details["wall_ms"] - it.sent_ms for it in reports if it.details}
+    upper = {it.id: it.diagnostics["wall_ms"] - it.sent_ms for it in reports if it.details}
     lower = {it.id: upper[it.id] - it.round_trip_ms for it in reports if it.details}
     if not upper:
         return
@@ -281,16 +283,16 @@ def _slower_than(histogram: Sequence[Sequence[Any]], bound_ms: float) -> int:
 
 
 def _window(report: Report) -> str:
-    return f"in the last {elapsed(report.details['window_ms'])}"
+    return f"in the last {elapsed(report.diagnostics['window_ms'])}"
 
 
 def lacks_log_writes(report: Report) -> bool:
     """Whether the server has written too little lately to judge its disk."""
-    return bool(report.details) and sum(report.details["log_writes"][1]) < LOG_WRITES_MIN
+    return bool(report.details) and sum(report.diagnostics["log_writes"][1]) < LOG_WRITES_MIN
 
 
 def _disk_latency(report: Report) -> Results:
-    histogram = report.details["log_writes"]
+    histogram = report.diagnostics["log_writes"]
     total = sum(histogram[1])
     if lacks_log_writes(report):
         yield Result(NOT_CHECKED, f"fewer than {LOG_WRITES_MIN} recent log writes")
@@ -315,7 +317,7 @@ def _event_loop(report: Report) -> Results:
         else:
             yield _missing(report)
         return
-    histogram = report.details["loop_lag"]
+    histogram = report.diagnostics["loop_lag"]
     total = sum(histogram[1])
     # A stall is one late tick however long it lasts, and one is enough to cause an election.
     for bound_ms, allowed in (400, 0), (100, max(2, total / 100)):
@@ -331,11 +333,11 @@ def _event_loop(report: Report) -> Results:
 
 def _disk_space(report: Report) -> Results:
     disk = report.status["disk"]
-    reserve = report.details.get("reserve_bytes", SPACE_RESERVE_BYTES)
+    reserve = report.diagnostics.get("reserve_bytes", SPACE_RESERVE_BYTES)
     # Room for a new snapshot, and for one received from the leader.
     wanted = max(FREE_BYTES_MIN, 2 * disk["tree"] + 2 * reserve)
     message = f"{size(disk['free'])} free"
-    if set_aside := report.details.get("quarantine_bytes"):
+    if set_aside := report.diagnostics.get("quarantine_bytes"):
         message += f"; data that was set aside takes {size(set_aside)} in quarantine/"
     if disk["free"] >= wanted:
         yield Result(OK, message)
@@ -345,10 +347,10 @@ def _disk_space(report: Report) -> Results:
 
 
 def _quota(report: Report) -> Results:
-    if "quota" not in report.details["usage"]:
+    if (usage := report.diagnostics["usage"].get("quota")) is None:
         yield Result(NOT_CHECKED, "the server does not report its quota")
         return
-    used, quota = report.details["usage"]["quota"]
+    used, quota = usage
     message = f"{size(used)} of {size(quota)} used"
     if used < NEARLY * quota:
         yield Result(OK, message)
@@ -358,26 +360,26 @@ def _quota(report: Report) -> Results:
 
 
 def _file_system(report: Report) -> Results:
-    kind = report.details.get("file_system")
+    kind = report.diagnostics.get("file_system")
     remedy = "move the data directory to a local disk: see docs/operations/membership.md"
     if not kind:
         yield Result(NOT_CHECKED, "the operating system does not name the file system")
     elif kind in ("tmpfs", "ramfs"):
         yield Result(CRITICAL, f"the data is on {kind}: restarting the host erases it", remedy)
-    elif report.details["is_remote"]:
+    elif report.diagnostics["is_remote"]:
         yield Result(
             WARNING, f"the data is on {kind}, where fsync and locks are unreliable", remedy
         )
     else:
         yield Result(OK, kind)
-    if (mode := report.details.get("directory_mode") or 0) & (stat.S_IROTH | stat.S_IXOTH):
+    if (mode := report.diagnostics.get("directory_mode") or 0) & (stat.S_IROTH | stat.S_IXOTH):
         message = f"the data directory is open to all users of the host (mode {mode:04o})"
         remedy = "run `chmod o-rwx` on it: it holds password hashes and values that ACLs protect"
         yield Result(WARNING, message, remedy)
 
 
 def _open_files(report: Report) -> Results:
-    details = report.details
+    details = report.diagnostics
     used, limit = details.get("open_files", (None, None))
     remedy = "raise the limit (LimitNOFILE in systemd, ulimits in Compose, ulimit -n) and restart"
     _, accepted = details["usage"].get("connections", (0, 0))
@@ -393,7 +395,7 @@ def _open_files(report: Report) -> Results:
 
 
 def _limits(report: Report) -> Results:
-    usage = report.details["usage"]
+    usage = report.diagnostics["usage"]
     found = [
         Result(
             CRITICAL if used >= limit else WARNING,
@@ -407,7 +409,7 @@ def _limits(report: Report) -> Results:
 
 
 def _limit_hits(report: Report) -> Results:
-    hits = report.details["limit_hits"]
+    hits = report.diagnostics["limit_hits"]
     for name, count in sorted(hits.items()):
         line = "too many connections" if name == "connections" else "a request exceeded a limit"
         remedy = f"find the client in the log ('{line}')"
@@ -470,12 +472,12 @@ def _revocations(reports: Sequence[Report]) -> Results:
 
 
 def _kerberos(report: Report) -> Results:
-    message, remedy = kerberos_report.describe(report.details)
+    message, remedy = kerberos_report.describe(report.diagnostics)
     yield Result(WARNING if remedy else OK, message, remedy)
 
 
 def _loopback(report: Report) -> Results:
-    if "loopback" not in report.details:
+    if "loopback" not in report.diagnostics:
         yield Result(NOT_CHECKED, "the server does not report its loopback clients")
         return
     message, remedy = loopback_report.describe(report)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
+
+from coord.health.reports import Diagnostics
 
 _SETTING: Final = "auth.kerberos_require_account"
 
 
-def describe(diagnostics: Mapping[str, Any]) -> tuple[str, str]:
+def describe(diagnostics: Diagnostics) -> tuple[str, str]:
     """A message and its remedy, which is empty if nothing is wrong."""
     settings = diagnostics.get("settings", {})
     if not settings.get("auth.keytab"):

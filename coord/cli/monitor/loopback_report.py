@@ -17,7 +17,7 @@ _USUAL: Final = ("127.0.0.1", "::1")
 
 def describe(report: Report) -> tuple[str, str]:
     """A message and its remedy, which is empty if nothing is wrong."""
-    trusted = report.details["loopback"]
+    trusted = report.diagnostics["loopback"]
     if trusted is None:
         return "a loopback address makes no client an operator", ""
     if _is_forwarded(report):
@@ -34,6 +34,6 @@ def _is_forwarded(report: Report) -> bool:
     """Whether the server saw this command's connection come from another, loopback, address."""
     if report.via or not report.own_address:
         return False
-    seen, _, seen_port = report.details["asked_from"].rpartition(":")
+    seen, _, seen_port = report.diagnostics["asked_from"].rpartition(":")
     own, _, own_port = report.own_address.rpartition(":")
     return is_loopback(seen) and (ip_of(seen), seen_port) != (ip_of(own), own_port)

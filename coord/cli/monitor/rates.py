@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from coord.cli.cluster.reports import Report
 from coord.cli.common.output import session_name
@@ -12,7 +12,8 @@ from coord.cli.monitor import checks
 from coord.model.histogram import quantile
 
 ROWS_MAX: Final = 50
-HISTOGRAMS: Final = {
+_HistogramKey = Literal["read_latency", "write_latency", "log_writes", "loop_lag"]
+HISTOGRAMS: Final[dict[str, _HistogramKey]] = {
     "read": "read_latency", "write": "write_latency", "disk": "log_writes", "loop": "loop_lag"
 }  # fmt: skip
 Frame = dict[str, Any]
@@ -38,7 +39,7 @@ def frame_of(before: Sequence[Report], now: Sequence[Report], wall_ms: int) -> F
         "entries_per_s": _combined(servers, "entries_per_s", max),
         "servers": servers,
         "paths": _paths(detailed) if detailed else None,
-        "paths_filtered": any(report.details["is_filtered"] for report in detailed),
+        "paths_filtered": any(report.activity["is_filtered"] for report in detailed),
         "clients": _clients(detailed),
     }
 
@@ -67,11 +68,11 @@ def _server(before: Report | None, now: Report, leader: Report | None) -> Frame:
     seconds = (view.uptime_ms - before.view.uptime_ms) / 1_000
     row["entries_per_s"] = round(max(0, view.applied - before.view.applied) / seconds, 1)
     if now.details and before.details:
-        for name in "reads", "writes":
-            row[f"{name}_per_s"] = round((now.details[name] - before.details[name]) / seconds, 1)
+        for kind in "reads", "writes":
+            row[f"{kind}_per_s"] = round((now.activity[kind] - before.activity[kind]) / seconds, 1)
         for name, key in HISTOGRAMS.items():
-            bounds, totals = now.details[key]
-            counts = [new - old for new, old in zip(totals, before.details[key][1], strict=True)]
+            bounds, totals = now.activity[key]
+            counts = [new - old for new, old in zip(totals, before.activity[key][1], strict=True)]
             for rank, share in ("p50", 0.5), ("p99", 0.99):
                 bound = quantile(bounds, counts, share)
                 # Requests are timed in whole milliseconds, so the bucket 0 means "below 1".
@@ -86,7 +87,7 @@ def _has_restarted(before: Report, now: Report) -> bool:
 
 
 def _rates(report: Report, reads: int, writes: int) -> tuple[float, float]:
-    seconds = max(1, report.details["sampled_ms"]) / 1_000
+    seconds = max(1, report.activity["sampled_ms"]) / 1_000
     return reads / seconds, writes / seconds
 
 
@@ -101,14 +102,14 @@ def _ranked(rows: list[tuple[Frame, Sequence[float]]]) -> list[Frame]:
 def _paths(reports: Sequence[Report]) -> list[Frame]:
     totals: dict[str, list[float]] = defaultdict(lambda: [0, 0])
     for report in reports:
-        for path, reads, writes, *_ in report.details["paths"]:
+        for path, reads, writes, *_ in report.activity["paths"]:
             for kind, rate in enumerate(_rates(report, reads, writes)):
                 totals[path][kind] += rate
     return _ranked([({"path": path}, rates) for path, rates in totals.items()])
 
 
 def _clients(reports: Sequence[Report]) -> list[Frame] | None:
-    shown = [report for report in reports if report.details["clients"] is not None]
+    shown = [(it, rows) for it in reports if (rows := it.activity["clients"]) is not None]
     if not shown:
         return None
     return _ranked([
@@ -116,6 +117,6 @@ def _clients(reports: Sequence[Report]) -> list[Frame] | None:
             {"address": address, "session": session_name(session), "name": name, "server": it.id},
             _rates(it, reads, writes),
         )
-        for it in shown
-        for address, session, name, reads, writes, *_ in it.details["clients"]
+        for it, rows in shown
+        for address, session, name, reads, writes, *_ in rows
     ])  # fmt: skip

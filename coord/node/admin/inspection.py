@@ -27,6 +27,7 @@ from coord.store.log.log_writer import MeasuredLogWriter
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
 
+    from coord.health.reports import Activity, Buckets, Diagnostics, ProcessDiagnostics, Usage
     from coord.node.gateway.base.connection import Connection
     from coord.node.gateway.context import Context
     from coord.node.ports import Host
@@ -81,7 +82,7 @@ class Inspector:
             log_writer.durations if isinstance(log_writer, MeasuredLogWriter) else Histogram(())
         )
         self._baselines = deque([self._totals(refused_connections=0)], maxlen=2)
-        self._measured: tuple[int, dict[str, Any]] | None = None
+        self._measured: tuple[int, ProcessDiagnostics, Usage] | None = None
 
     def take_baseline(self) -> None:
         """Save the current counters as a baseline. Called every BASELINE_MS."""
@@ -125,53 +126,57 @@ class Inspector:
             yield
         self._paused -= 1
 
-    def _send(self, conn: Connection, report: dict[str, Any], done: Done) -> Iterator[None]:
+    def _send(self, conn: Connection, report: Diagnostics | Activity, done: Done) -> Iterator[None]:
         visible = yield from self._views.report(
             lambda: conn.identities_here, conn.address, partial(self._visible, report)
         )
+        reply = visible.copy()
         # The address lets `coord doctor` find out whether a proxy has forwarded its connection.
-        done([{**visible, "asked_from": conn.address}])
+        reply["asked_from"] = conn.address
+        done([reply])
 
     def _visible(
-        self, report: dict[str, Any], view: ReportView
-    ) -> Generator[None, None, dict[str, Any]]:
+        self, report: Diagnostics | Activity, view: ReportView
+    ) -> Generator[None, None, Diagnostics | Activity]:
         if "paths" not in report:
-            return report if view.is_operator else {**report, "security": None}
+            public: Diagnostics = {**report, "security": None}
+            return report if view.is_operator else public
         paths = [row[0] for row in report["paths"]]
         visible = yield from view.readable(paths)
-        return {
+        filtered: Activity = {
             **report,
             "paths": [row for row in report["paths"] if row[0] in visible],
             "clients": report["clients"] if view.may_see_clients else None,
             "is_filtered": not view.is_operator,
         }
+        return filtered
 
     # --- coord doctor ---------------------------------------------------------------------------
 
-    def _diagnostics(self) -> list[Any]:
+    def _diagnostics(self) -> list[Diagnostics]:
         context, before = self._context, self._baselines[0]
         now = self._totals(self._host.refused_connections())
         accounts = context.store.machine.accounts
         if self._measured is None or now.at_ms - self._measured[0] >= REUSE_MS:
             info = self._host.process_info()
-            self._measured = now.at_ms, {**info, "usage": self._usage() | info.get("usage", {})}
-        return [
-            {
-                **self._measured[1],
-                "status": self._status(),
-                "wall_ms": context.clock.wall_ms(),
-                "window_ms": now.at_ms - before.at_ms,
-                "log_writes": _in_ms(self._log_writes, _less(now.log_writes, before.log_writes)),
-                "loop_lag": _in_ms(context.scheduler.lag_s, _less(now.loop_lag, before.loop_lag)),
-                "limit_hits": dict(now.limit_hits - before.limit_hits),
-                "has_roles": len(accounts.roles) > 1,  # One role is built in.
-                "has_open_certificate_users": any(
-                    accounts.allows_kerberos(name) and name not in accounts.kerberos
-                    for name in accounts.subjects.values()
-                    if context.settings.kerberos_remove_realm or "@" in name
-                ),
-            }
-        ]
+            self._measured = now.at_ms, info, self._usage() | info.get("usage", {})
+        _, info, usage = self._measured
+        own: Diagnostics = {
+            "usage": usage,
+            "status": self._status(),
+            "wall_ms": context.clock.wall_ms(),
+            "window_ms": now.at_ms - before.at_ms,
+            "log_writes": _in_ms(self._log_writes, _less(now.log_writes, before.log_writes)),
+            "loop_lag": _in_ms(context.scheduler.lag_s, _less(now.loop_lag, before.loop_lag)),
+            "limit_hits": dict(now.limit_hits - before.limit_hits),
+            "has_roles": len(accounts.roles) > 1,  # One role is built in.
+            "has_open_certificate_users": any(
+                accounts.allows_kerberos(name) and name not in accounts.kerberos
+                for name in accounts.subjects.values()
+                if context.settings.kerberos_remove_realm or "@" in name
+            ),
+        }
+        return [{**info, **own}]
 
     def _totals(self, refused_connections: int) -> _Totals:
         hits = Counter(self._context.traffic.limits.counts)
@@ -183,7 +188,7 @@ class Inspector:
             hits,
         )
 
-    def _usage(self) -> dict[str, list[int]]:
+    def _usage(self) -> Usage:
         """Map the name of each limit to [current use, limit]. For a limit per session or per
         connection, the use is that of the session or connection that uses the most."""
         context = self._context
@@ -199,7 +204,7 @@ class Inspector:
 
     # --- coord top ------------------------------------------------------------------------------
 
-    def _activity(self, arguments: dict[str, Any]) -> list[Any]:
+    def _activity(self, arguments: dict[str, Any]) -> list[Activity]:
         context = self._context
         busiest = self.sampler.report(_interval_ms(arguments))
         asked, lag = context.traffic.asked, context.scheduler.lag_s
@@ -218,14 +223,14 @@ class Inspector:
             }
         ]
 
-    def _latency(self, kinds: frozenset[type]) -> list[list[Any]]:
+    def _latency(self, kinds: frozenset[type]) -> Buckets:
         timed = self._context.traffic.by_kind
         rows = [timed[kind].counts for kind in kinds if kind in timed]
         counts = [sum(row[at] for row in rows) for at in range(len(LATENCY_BOUNDS_MS) + 1)]
         return [list(LATENCY_BOUNDS_MS), counts]
 
 
-def _in_ms(seconds: Histogram, counts: list[int]) -> list[list[Any]]:
+def _in_ms(seconds: Histogram, counts: list[int]) -> Buckets:
     return [[round(bound * 1_000, 3) for bound in seconds.bounds], list(counts)]
 
 

@@ -1,0 +1,118 @@
+"""The reports that a server builds and that ``coord doctor`` and ``coord top`` read.
+
+The keys of ``Diagnostics`` and ``Activity`` are part of the protocol, and
+``docs/reference/protocol.md`` explains them. The commands also read the reports of older servers,
+so a new key must be ``NotRequired``. Release 0.1.0 has neither report.
+
+Both are marked as final, so that mypy also notices an ``in`` test for an undeclared key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, NotRequired, TypedDict, final
+
+from coord.health.server_network import ServerNetwork
+from coord.health.status_views import LinkFault
+
+Buckets = list[list[Any]]
+"""A histogram as [upper bounds in ms, counts], with one more count for larger values."""
+LimitName = Literal[
+    "connections",
+    "connections_per_address",
+    "ephemerals",
+    "quota",
+    "sessions",
+    "watch_bytes",
+    "watches",
+]
+Usage = dict[LimitName, list[int]]
+"""The [current use, limit] of each limit that applies. A later release may add names."""
+
+
+class LoopbackOperators(TypedDict):
+    """The applications that are operators because they connect from a loopback address."""
+
+    clients: dict[str, int]
+    """The number of connections from each address."""
+    is_private: bool
+    """Whether the server listens only on loopback."""
+
+
+class _ProcessFacts(TypedDict, total=False):
+    """Simulated and in-memory servers have no process of their own, and omit all of these."""
+
+    settings: dict[str, str]
+    security: dict[str, str] | None
+    """None unless the caller is an operator."""
+    file_system: str | None
+    is_remote: bool
+    reserve_bytes: int
+    connections_configured: int
+    open_files: list[int | None]
+    """[open, limit], with None for an unknown count or no limit."""
+    directory_mode: int | None
+    loopback: LoopbackOperators | None
+    """Since 0.5.0. None if a loopback address makes nobody an operator."""
+    quarantine_bytes: int
+    """Since 0.6.0."""
+
+
+class ProcessDiagnostics(_ProcessFacts):
+    """The part of ``Diagnostics`` that ``coord.app`` supplies."""
+
+    usage: NotRequired[Usage]
+
+
+class ServerReport(TypedDict):
+    """The keys that both reports have."""
+
+    status: dict[str, Any]
+    """The reply to a status request, which ``status_views`` reads."""
+    log_writes: Buckets
+    loop_lag: Buckets
+    asked_from: NotRequired[str]
+    """Since 0.5.0. The server that answers the client adds it."""
+
+
+@final
+class Diagnostics(ServerReport, _ProcessFacts):
+    """The report for ``coord doctor``. Its histograms and ``limit_hits`` cover ``window_ms``."""
+
+    usage: Usage
+    wall_ms: int
+    window_ms: int
+    limit_hits: dict[str, int]
+    has_roles: NotRequired[bool]
+    """Since 0.4.0. Whether any role exists besides the built-in one."""
+    has_open_certificate_users: NotRequired[bool]
+    """Since 0.4.0. Whether a Kerberos principal can log in as a certificate user of the same name
+    without an operator having confirmed that."""
+
+
+@final
+class Activity(ServerReport):
+    """The report for ``coord top``. Its counts and histograms begin when the server starts."""
+
+    reads: int
+    writes: int
+    read_latency: Buckets
+    write_latency: Buckets
+    sampled_ms: int
+    """The period that ``paths`` and ``clients`` cover."""
+    paths: list[list[Any]]
+    """Rows of [path, reads, writes]."""
+    clients: list[list[Any]] | None
+    """Rows of [address, session, name, reads, writes]. None if the caller may not see them."""
+    is_filtered: NotRequired[bool]
+    """The server that answers the client adds it, so it is missing only between peers."""
+
+
+class NetworkStatus(TypedDict, total=False):
+    """The status fields that ``coord.app`` supplies. Simulated and in-memory servers omit them."""
+
+    tls: dict[str, Any] | None
+    link_faults: Sequence[LinkFault]
+    directory: str
+    instance: str
+    network: ServerNetwork

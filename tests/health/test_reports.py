@@ -1,0 +1,57 @@
+"""The declared reports match what a server sends. mypy cannot notice a missing optional key."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from pathlib import Path
+from typing import get_args, get_type_hints
+
+import pytest
+
+from coord.cli.common.ask import Channel
+from coord.health.reports import Activity, Diagnostics, LimitName, LoopbackOperators, NetworkStatus
+from coord.model import requests as rq
+from tests.support.cluster.processes import Cluster
+
+REFERENCE = Path(__file__).parents[2] / "docs/reference/protocol.md"
+
+
+def _keys(declaration):
+    return set(get_type_hints(declaration))
+
+
+async def _reports(address):
+    with contextlib.closing(Channel(address)) as channel:
+        return [(await channel.ask(op, {}))[0] for op in (rq.DIAGNOSTICS, rq.ACTIVITY)]
+
+
+@pytest.mark.integration
+def test_a_server_sends_exactly_the_declared_keys(tmp_path):
+    """A check of ``coord doctor`` takes a missing key for an older server, and stays silent."""
+    # This limit is reported only if it is below the limit on all connections.
+    environment = {"COORD_LIMITS_CONNECTIONS_PER_ADDRESS_MAX": "10"}
+    with contextlib.closing(Cluster(tmp_path, 1)) as cluster:
+        cluster[1].start(cluster.initial, environment=environment)
+        cluster[1].wait_ready()
+        diagnostics, activity = asyncio.run(_reports(cluster.hosts))
+
+    assert set(diagnostics) == _keys(Diagnostics)
+    assert set(diagnostics["usage"]) == set(get_args(LimitName))
+    assert set(diagnostics["loopback"]) == _keys(LoopbackOperators)
+    assert set(activity) == _keys(Activity)
+    # The status has an empty default for each of these. This server has neither TLS nor peers.
+    empty = {key for key in _keys(NetworkStatus) if not diagnostics["status"][key]}
+    assert empty == {"tls", "link_faults"}
+
+
+@pytest.mark.parametrize("report", [Diagnostics, Activity])
+def test_the_protocol_reference_lists_the_declared_keys(report):
+    """Renaming a key throughout the code satisfies mypy, but breaks the released commands."""
+    text = REFERENCE.read_text(encoding="utf-8")
+    table = text.partition(f"| {report.__name__.lower()} key |")[2].partition("\n\n")[0]
+    cells = re.findall(r"^\| (.+?) \|", table, re.MULTILINE)
+    listed = {key for cell in cells for key in cell.split(", ")}
+
+    assert listed | {"status", "asked_from"} == _keys(report)
