@@ -42,7 +42,8 @@ def checked_credential(scheme: str, credential: str | bytes) -> Auth:
     if scheme == "digest" and b":" not in data:
         raise BadArgumentsError("a digest credential must have the form user:password")
     if scheme == KERBEROS:
-        from coord_client._network.kerberos import parse_login  # noqa: PLC0415  # Few programs need it.
+        # Few programs need it.
+        from coord_client._network.kerberos import parse_login  # noqa: PLC0415
 
         parse_login(data)
     return Auth(scheme, data)
