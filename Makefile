@@ -162,10 +162,10 @@ test: $(VENV)/.has-test $(KERBEROS)
 	@$(PYTEST) -m 'not long'
 
 test-long: $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
-	@$(PYTEST) --dist loadgroup -m 'long and not intermediate_release'
+	@$(PYTEST) --dist loadgroup -m 'long and not exhaustive'
 
 test-releases: $(VENV)/.has-test
-	@$(PYTEST) --dist loadgroup -m intermediate_release
+	@$(PYTEST) --dist loadgroup -m exhaustive
 
 test-all: test test-long test-releases crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1

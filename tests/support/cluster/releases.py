@@ -137,6 +137,6 @@ def for_upgrades(condition=lambda _release: True):
     meet ``condition``. ``make test-releases`` runs it for the others."""
     chosen = [each for each in releases() if condition(each)]
     assert chosen
-    marks = dict.fromkeys(chosen[1:-1], (pytest.mark.intermediate_release,))
+    marks = dict.fromkeys(chosen[1:-1], (pytest.mark.exhaustive,))
     parameters = [parameter(each, *marks.get(each, ())) for each in chosen]
     return pytest.mark.parametrize("release", parameters, indirect=True)
