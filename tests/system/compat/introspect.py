@@ -106,7 +106,7 @@ def _members(kind, *, constructor):
 
 
 @functools.cache
-def _private_members(kind):
+def private_members(kind):
     """The methods and attributes of a class that ``:meta private:`` keeps out of the reference."""
     try:
         nodes = list(ast.walk(ast.parse(inspect.getsource(kind))))
@@ -117,6 +117,11 @@ def _private_members(kind):
         docstrings.append((function.name, ast.get_docstring(function) or ""))
         for statement, following in itertools.pairwise(function.body):
             assigned = re.match(r"self\.(\w+)(?::| =)", ast.unparse(statement))
+            if assigned and isinstance(following, ast.Expr):
+                docstrings.append((assigned[1], ast.unparse(following)))
+    for definition in (it for it in nodes if isinstance(it, ast.ClassDef)):
+        for statement, following in itertools.pairwise(definition.body):
+            assigned = re.match(r"(\w+)(?::| =)", ast.unparse(statement))
             if assigned and isinstance(following, ast.Expr):
                 docstrings.append((assigned[1], ast.unparse(following)))
     return {name for name, text in docstrings if ":meta private:" in text}
@@ -154,7 +159,7 @@ def _python(names, *, mark_private):
         found |= {f"{name}.{member}": facts for member, facts in members}
         if mark_private:
             bases = (base for base in value.__mro__ if base.__module__.startswith("coord"))
-            for member in set().union(*map(_private_members, bases)):
+            for member in set().union(*map(private_members, bases)):
                 found.get(f"{name}.{member}", {})[PRIVATE] = True
     return found
 

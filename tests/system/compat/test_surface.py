@@ -9,7 +9,7 @@ import pytest
 from tests.support.cluster.releases import CURRENT, releases
 from tests.system.compat import surface
 from tests.system.compat.compare import AT_LEAST, breaks
-from tests.system.compat.introspect import PRIVATE, describe_function
+from tests.system.compat.introspect import PRIVATE, describe_function, private_members
 
 EQUIVALENT = (
     # None selects the client's default ACL. program.py checks that this is still OPEN.
@@ -101,3 +101,22 @@ def test_what_the_reference_hides_of_the_client_is_not_pinned():
         "coord_client.sync_recipes:helper": {},
     }
     assert surface.promised(kept | hidden, set(), reference) == kept
+
+
+class _Marked:
+    shown: str = ""
+    """In the reference."""
+    of_class: str = ""
+    """:meta private:"""
+
+    def __init__(self):
+        self.of_instance = ""
+        """:meta private:"""
+
+    def method(self):
+        """:meta private:"""
+
+
+def test_every_kind_of_member_can_be_marked_as_private():
+    """The mark of a class attribute, such as ``CoordError.cause``, was overlooked."""
+    assert private_members(_Marked) == {"of_class", "of_instance", "method"}
