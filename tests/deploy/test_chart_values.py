@@ -25,13 +25,15 @@ def test_a_copy_under_any_release_name_renders_the_same(tmp_path):
     assert render({}, chart=copy, release="other") == render({})
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-def test_reused_values_of_an_earlier_release_render_the_defaults(tmp_path, release):
+@pytest.mark.parametrize(
+    ("release", "grace_s"), [("0.4.0", 86_400), ("0.5.0", 86_400), ("0.6.0", 600)]
+)
+def test_reused_values_of_an_earlier_release_render_the_defaults(tmp_path, release, grace_s):
     """With --reuse-values, Helm replaces values.yaml with that of the installed chart."""
     copy = shutil.copytree(CHART, tmp_path / "coord")
     shutil.copy(Path(__file__).with_name(f"values-{release}.yaml"), copy / "values.yaml")
     base = "tls.issuerRef.name=ca,backup.schedule=@hourly,backup.remote=s3:bucket"
-    kept = {"terminationGracePeriodSeconds": 86_400}
+    kept = {"terminationGracePeriodSeconds": grace_s}
     assert render({}, chart=copy, base=base) == render(kept, base=base)
 
 

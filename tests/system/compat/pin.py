@@ -16,7 +16,7 @@ from pathlib import Path
 
 from tests.support.cluster.released_servers import LARGE_REQUESTS, Server
 from tests.support.cluster.releases import PINNED, ROOT, check_out, releases
-from tests.system.compat import contents, contents_level_2, contents_level_3, surface
+from tests.system.compat import contents, contents_0_6, contents_level_2, contents_level_3, surface
 
 FILE_BYTES_MAX = 1024 * 1024
 
@@ -31,7 +31,8 @@ def _compress(path, data):
 async def _pin_data(source, server, realm, ending, target):
     server.serve(source)
     writers, sessions, level_2, level_3 = {}, {}, {}, {}
-    added = {"level 2": level_2, "level 3": level_3}
+    added = {"level 2": level_2, "level 3": level_3, "job": contents_0_6.run_job(server, source)}
+    await contents_0_6.fill_readable(server)
     await contents_level_3.add_principal(server)
     for root in ("/compacted", "/in-snapshot", "/in-log"):
         writers[root] = await contents.fill(server, root)
@@ -58,6 +59,7 @@ async def _pin_copies(source, server, target, expected):
         file = target.parent / name
         source.output("-m", "coord", *words, file, environment=server.command_environment)
         _compress(target / f"{name}.gz", file.read_bytes())
+    _compress(target / "readable.json.gz", contents_0_6.export_readable(server, source).encode())
     znodes = await contents.read_znodes(server)
     _compress(target / "backup.json.gz", json.dumps(expected | {"znodes": znodes}).encode())
 

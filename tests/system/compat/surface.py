@@ -91,6 +91,16 @@ COMMAND_LINES = (
     "coord services drain --json web @192.0.2.1:80",
     "coord services undrain --json web @192.0.2.1:80",
     "jepsen_lite check --format knossos --model register --min-ok 1 --initial 0 valid.edn",
+    # Since 0.6.0.
+    "coord cp --json /cli /copied --yes",
+    "coord acl set --json /copied world:anyone:crwa --recursive --yes",
+    "coord export --json /cli --readable cli.json",
+    "coord verify --json cli.json",
+    "coord cron --run-now /missing",
+    "coord certs replace-ca --json start",
+    "coord restore --json backup.snapshot --dir imported --replace --isolated",
+    "coord set-aside --json --dir imported",
+    "coord set-aside --dir {data}",
 )
 """Run in this order. Later releases may append lines, but must not change these."""
 ENUMERATED_LABELS = ("queue", "check", "certificate", "listener")

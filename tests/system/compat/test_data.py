@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from coord.model.features import FEATURE_LEVEL
 from tests.support.cluster.processes import initial_members
 from tests.support.cluster.released_servers import HOLD, Server
 from tests.support.cluster.releases import CURRENT, for_releases
-from tests.system.compat import contents, contents_level_2, contents_level_3
+from tests.system.compat import contents, contents_0_6, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -38,6 +40,8 @@ async def test_data_directory_opens(release, ending, tmp_path):
             await contents_level_2.check(server, root, recorded)
         for root, recorded in expected.get("level 3", {}).items():
             await contents_level_3.check(server, root, recorded)
+        if "job" in expected:
+            await contents_0_6.check_job(server, expected["job"])
         server.stop()
         CURRENT.output(
             "-m", "coord", "repair", "--check", "--dir", server.directory, "--hosts", server.client
@@ -87,6 +91,8 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             await contents_level_2.check(server, root, recorded)
         for root, recorded in expected.get("level 3", {}).items():
             await contents_level_3.check(server, root, recorded)
+        if "job" in expected:
+            await contents_0_6.check_job(server, expected["job"])
         async with server.superuser() as client:
             assert (await client.create("/new")).stat.czxid > last_revision
             assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
@@ -124,6 +130,24 @@ async def test_exported_file_is_imported(release, tmp_path):
 
     assert kept(expected["znodes"])
     assert_compatible(kept(expected["znodes"]), kept(imported))
+
+
+@for_releases(lambda release: (release.directory / "readable.json.gz").exists())
+async def test_readable_export_is_loaded(release, tmp_path):
+    """Values, ACLs, types and sequence counters arrive, and an excluded znode is not deleted."""
+    file = release.directory / "readable.json.gz"
+    with Server(tmp_path / "data") as server:
+        server.serve(CURRENT)
+        async with server.superuser() as client:
+            await client.create("/readable/excluded", make_parents=True)
+        words = ("revert", "/readable", "--from", file, "--recursive", "--delete", "--yes")
+        CURRENT.output("-m", "coord", *words, environment=server.command_environment)
+        loaded = await contents.read_znodes(server)
+        exported = json.loads(contents_0_6.export_readable(server, CURRENT))
+    assert_compatible(release.read(file.name), exported)
+    for path, znode in release.read("backup.json.gz")["znodes"].items():
+        if path.startswith("/readable"):
+            assert (loaded[path]["data"], loaded[path]["acl"]) == (znode["data"], znode["acl"])
 
 
 def _delete_ephemerals(znodes):

@@ -26,6 +26,7 @@ PROGRAMS = {
     "0.3.0": ["program_0_3"],
     "0.4.0": ["program_0_4"],
     "0.5.0": ["program_0_5"],
+    "0.6.0": ["program_0_6"],
 }
 
 
@@ -186,7 +187,7 @@ async def _assert_level_is_kept(server, level):
         if not status.get("pending_upgrade"):
             return  # This server knows no later level.
         if level >= 3:
-            return  # Level 4 adds no request; see test_counters.py.
+            return  # Levels 4 and 5 add no request; see test_counters.py.
         with pytest.raises(errors.UnimplementedError, match=r"level 3.*coord upgrade finalize"):
             await client.admin.drop_history()
         if level >= 2:
