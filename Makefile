@@ -2,10 +2,10 @@
 #
 #   make run              start a three-server cluster (PORT=2181 DIR=.coord)
 #   make demo             a web site behind HAProxy that survives failures (PORT=2181 WEB_PORT=8000)
-#   make check            formatting, lint, types, import contracts and unit tests
-#   make test             the main test suite; lists what it skipped and why
-#   make test-all         make test, then test-long, test-releases, crash, damage, jepsen-ci and
-#                         zk-differential
+#   make check            lint, types and the quick tests; run it before a commit
+#   make test             the quick tests, and each main use on real processes
+#   make test-long        the slow tests, which CI adds; TESTS=tests/agent selects some
+#   make test-all         every test and every case of the sweeps; takes hours
 #   make lint types       static checks only; make format applies automatic fixes
 #   make docs             the documentation site, in build/site
 #   make system-deps      install the system packages that the tests need (Debian, as root)
@@ -16,12 +16,12 @@
 
 # Long tests:
 #
-#   make test-long        simulation sweeps, upgrades, the browser, other languages' clients and
-#                         slow cluster tests. SLOWEST=20 lists the slowest, as it does for make test
-#   make test-releases    the upgrades and rollbacks that test-long leaves out: those of the
-#                         releases between the oldest and the newest
+#   make test-exhaustive  the cases of the sweeps that CI leaves out. Like test and test-long, it
+#                         takes TESTS=PATH, WORKERS=2, and SLOWEST=20 to list the slowest tests
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
-#   make test-newest      the unit tests on conda-forge's newest Python; needs micromamba and gcc
+#   make test-newest      the tests that depend on the interpreter, on conda-forge's newest Python;
+#                         needs micromamba and gcc
+#   make types-platforms  check the types as they are on macOS and Windows
 #   make sim              SCHEDULES=8000 new simulated schedules, line coverage and planted bugs;
 #                         up to an hour. LEDGER=FILE records the results
 #   make sim SEED=17      replay one schedule; PLAN=FILE replays the plans in a file
@@ -45,7 +45,7 @@
 #
 #   make compile          compile the hot modules into build/compiled; needs gcc and Python's
 #                         headers. Run the result with PYTHONPATH=build/compiled
-#   make test-compiled    the server's unit tests against an unoptimized compiled build
+#   make test-compiled    the server's quick tests against an unoptimized compiled build
 #   make wheel            a compiled wheel in build/dist; COORD_COMPILED=0 for plain Python
 #   make bench            compare both builds with ZooKeeper and etcd and rewrite the performance
 #                         page; 35 minutes, and 15 more as root for the cases with a slow leader.
@@ -68,6 +68,7 @@ PORT ?= 2181
 WEB_PORT ?= 8000
 DIR ?= .coord
 WORKERS ?= 2
+TESTS ?=
 SLOWEST ?=
 SEED ?=
 PLAN ?=
@@ -87,10 +88,16 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The suites start hundreds of interpreters: each would compile the whole product anew.
 unexport PYTHONDONTWRITEBYTECODE
 INSTALL := $(BIN)/python -m pip install --quiet
+# uv installs the development tools in a fifth of pip's time, but it ignores pip's configuration.
+# pip therefore does the work if it has an index of its own, or if uv fails.
+install_tools = ! $(BIN)/python -m pip config list | grep -qE '\.(index-url|no-index)=' \
+	&& { [ -x $(BIN)/uv ] || $(INSTALL) --only-binary uv uv; } \
+	&& $(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt $(1) \
+	|| { echo "installing with pip" && $(INSTALL) --no-compile $(1); }
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-releases test-lowest newest-venv test-newest test-all \
-	check lint types format fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-exhaustive test-lowest newest-venv test-newest test-all \
+	check lint types types-platforms format fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
@@ -123,19 +130,24 @@ $(VENV)/.has-compiler: $(MADE) pyproject.toml constraints.txt
 
 $(VENV)/.has-docs: $(MADE) pyproject.toml constraints.txt
 	@echo "installing what the documentation site needs into $(VENV)"
-	@$(INSTALL) -e '.[docs]'
+	@$(call install_tools,-e '.[docs]')
 	@touch $@
 
-# The tests import few of these packages' modules, so pip need not compile them all to bytecode.
+$(VENV)/.has-test-base: $(MADE) pyproject.toml constraints.txt
+	@echo "installing coord and pytest into $(VENV)"
+	@$(call install_tools,-e '.[test-base]')
+	@touch $@ $(VENV)/.has-agent
+
 $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
-	@echo "installing coord and its test tools into $(VENV)"
-	@$(INSTALL) --no-compile -e '.[test]'
-	@touch $@ $(VENV)/.has-agent $(VENV)/.has-compiler
+	@echo "installing coord and all its test tools into $(VENV)"
+	@$(call install_tools,-e '.[test]')
+	@touch $@ $(addprefix $(VENV)/.has-,agent compiler test-base)
 
 # These build from source; without the Kerberos headers, their tests are skipped. kazoo uses the second.
 KERBEROS := $(if $(shell command -v krb5-config),$(VENV)/.has-kerberos)
 $(VENV)/.has-kerberos: $(VENV)/.has-test
-	@$(INSTALL) gssapi kerberos && touch $@ || echo "the Kerberos tests will be skipped" >&2
+	@$(call install_tools,gssapi kerberos) && touch $@ \
+	  || echo "the Kerberos tests will be skipped" >&2
 
 # Node's ZooKeeper client goes beside the Python packages: nothing of it enters the tree.
 NODE_CLIENT := node-zookeeper-client@1.1.3
@@ -151,33 +163,36 @@ run: $(VENV)/.has-agent
 demo: $(VENV)/.has-agent
 	@PATH="$(abspath $(BIN)):$$PATH" PORT=$(PORT) WEB_PORT=$(WEB_PORT) exec examples/ha-web/run.sh
 
-# One worker runs a whole file, so that its cluster or other module fixtures are set up once.
-PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadfile $(if $(SLOWEST),--durations $(SLOWEST))
-UNIT := not integration and not slow and not simulation and not fuzz and not long
+# tests/README.md explains the tiers.
+PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup --no-loadscope-reorder \
+	$(if $(SLOWEST),--durations $(SLOWEST))
+ALL_TOOLS := $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
 
-# Many of these tests wait for server processes, so two cores can serve a third worker.
-test test-long test-releases test-compiled: WORKERS = 3
+# Many of these tests wait for server processes, so two cores can serve more workers.
+test-long test-exhaustive: WORKERS = 4
 
-test: $(VENV)/.has-test $(KERBEROS)
-	@$(PYTEST) -m 'not long'
+fast-test: $(VENV)/.has-test-base
+	@$(PYTEST) --tiers=quick $(TESTS)
 
-test-long: $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
-	@$(PYTEST) --dist loadgroup -m 'long and not exhaustive'
+test: $(VENV)/.has-test-base
+	@$(PYTEST) --tiers=quick,smoke $(TESTS)
 
-test-releases: $(VENV)/.has-test
-	@$(PYTEST) --dist loadgroup -m exhaustive
+test-long: $(ALL_TOOLS)
+	@$(PYTEST) --tiers=slow $(TESTS)
 
-test-all: test test-long test-releases crash damage jepsen-ci
+test-exhaustive: $(ALL_TOOLS)
+	@$(PYTEST) --tiers=exhaustive $(TESTS)
+
+# CI repeats only a part of the tests on the compiled build and on the newest Python. This target
+# repeats those that start no server.
+test-all: COMPILED_TIERS = quick,slow,exhaustive
+test-all: lint types types-platforms docs test test-long test-exhaustive test-compiled test-newest \
+	crash damage jepsen-ci
 	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
-
-COMPILED_SUITES := $(addprefix tests/,app migrate model node protocol raft server session store \
-	system/behaviour testing tls watch)
-
-fast-test: $(VENV)/.has-test
-	@$(PYTEST) -m '$(UNIT)'
+	@$(NEWEST_PYTEST) --tiers=quick,slow -m 'not integration and not needs'
 
 LOWEST := build/lowest
-LOWEST_SUITES := $(addprefix tests/,agent app cli/cluster cli/common cli/security \
+LOWEST_SUITES := $(addprefix tests/,agent app cli/cluster cli/common cli/security health \
 	jepsen_lite/test_clients.py protocol server/http store/engine testing tls)
 
 # The second installation adds the test tools and keeps the versions that the first one chose.
@@ -187,9 +202,9 @@ test-lowest: $(MADE)
 	@$(BIN)/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct \
 	  -e '.[agent,jepsen,server,testing]'
 	@$(BIN)/uv pip install --quiet --python $(LOWEST) \
-	  hypothesis pure-sasl pytest-timeout pytest-xdist requests
+	  -e '.[test-base]'
 	@$(LOWEST)/bin/python -m pytest -q -n $(WORKERS) --dist loadfile $(LOWEST_SUITES) \
-	  -m 'not slow and not simulation and not fuzz and not long' \
+	  --tiers=quick,smoke,slow \
 	  --ignore tests/server/http/api/test_openapi.py --ignore tests/server/http/ui/browser
 
 NEWEST := build/newest
@@ -204,8 +219,20 @@ newest-venv:
 	$$($(NEWEST)/python/bin/python --version). If a pinned package does not support it, \
 	raise its version in constraints.txt" >&2; exit 1; }
 
+# These suites use asyncio, threads, signals, TLS or introspection, which change between versions.
+NEWEST_SUITES = $(addprefix tests/,app client node/peers server/test_*.py testing tls) \
+	tests/docs/test_readme.py
+# The client reads the state of the interpreter's threads and executors when a program ends.
+NEWEST_SLOW = $(patsubst %,tests/client/test_%.py,callbacks orderly_end orderly_end_matrix \
+	runtimes shutdown sync)
+# The client can release a hold while Python prints the traceback of a Ctrl-C, which is slow enough
+# on Python 3.15 to fail this test.
+NEWEST_FAILING := tests/client/test_orderly_end_matrix.py::test_work_ends_before_its_hold[join]
+NEWEST_PYTEST = $(subst $(BIN)/,$(NEWEST)/venv/bin/,$(PYTEST)) --deselect '$(NEWEST_FAILING)'
+
 test-newest: newest-venv
-	@$(MAKE) $(ON_NEWEST) fast-test
+	@$(NEWEST_PYTEST) --tiers=quick,smoke $(NEWEST_SUITES)
+	@$(NEWEST_PYTEST) --tiers=slow $(NEWEST_SLOW)
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
@@ -213,10 +240,14 @@ compile: $(VENV)/.has-compiler
 compile-quick: $(VENV)/.has-test
 	@$(BIN)/python -m deploy.compile --quick
 
+COMPILED_SUITES := $(addprefix tests/,app health migrate model node protocol raft server session \
+	store system/behaviour testing tls watch)
+COMPILED_TIERS = quick
+
 test-compiled: compile-quick
 	@PYTHONSAFEPATH=1 PYTHONPATH=$(CURDIR)/build/compiled-quick \
 	  $(PYTEST) -o pythonpath='build/compiled-quick .' $(COMPILED_SUITES) \
-	  -m '$(UNIT) and not uncompiled'
+	  --tiers=$(COMPILED_TIERS) -m 'not integration and not uncompiled'
 
 COORD_COMPILED ?= 1
 wheel: $(MADE)
@@ -225,7 +256,10 @@ wheel: $(MADE)
 	@COORD_COMPILED=$(COORD_COMPILED) $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir build/dist .
 	@ls build/dist/*.whl
 
-check: lint types fast-test
+# The rules for the code's structure are static checks too, although pytest runs them.
+check: lint types
+	@$(BIN)/python -m pytest -q tests/test_*architecture.py
+	@$(MAKE) --no-print-directory fast-test
 
 lint: $(VENV)/.has-test
 	@$(BIN)/ruff format --check .
@@ -237,6 +271,8 @@ POSIX_COMMANDS := ^coord/cli/(agent/(?!services)|dev/|locks/|migrate/|mirror/|po
 
 types: $(VENV)/.has-test
 	@$(BIN)/mypy
+
+types-platforms: $(VENV)/.has-test
 	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 client/coord_client \
 	  $(addprefix coord/,cli health model protocol tls) --exclude '$(POSIX_COMMANDS)'

@@ -23,8 +23,11 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from xdist.scheduler import LoadGroupScheduling
 
 from tests.support import stacks
+
+pytest_plugins = ["tests.support.tiers"]
 
 _UNTIMED = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("ci", _UNTIMED, derandomize=True)
@@ -60,6 +63,7 @@ INSTALLS: Final = {
     "node": "apt-get install nodejs npm",
     "node-zookeeper-client": "make node-client",
     "kazoo": "pip install kazoo",
+    "django": "pip install Django",
     "aiozk": "pip install aiozk",
     "playwright": "pip install playwright",
     "chromium": "apt-get install chromium-headless-shell",
@@ -93,7 +97,7 @@ _FILES: Final = {
     "node-zookeeper-client": NODE_MODULES / "node-zookeeper-client",
 }
 _PYTHON_PACKAGES: Final = frozenset(
-    {"gssapi", "kazoo", "kerberos", "aiozk", "kubernetes_validate", "playwright"}
+    {"django", "gssapi", "kazoo", "kerberos", "aiozk", "kubernetes_validate", "playwright"}
 )
 """What is no command: a file that the installation leaves, or a package of this interpreter."""
 
@@ -143,6 +147,23 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         group = item.get_closest_marker("xdist_group")
         if group and hasattr(item, "id") and not item.nodeid.endswith(f"@{group.args[0]}"):
             item._id = item.id.parse(f"{item.nodeid}@{group.args[0]}")
+
+
+class _ByGroupOrFile(LoadGroupScheduling):
+    def _split_scope(self, nodeid):
+        return super()._split_scope(nodeid).partition("::")[0]
+
+
+def pytest_xdist_make_scheduler(config, log):
+    """A file without an ``xdist_group`` also runs on one worker, which sets up its cluster once."""
+    return _ByGroupOrFile(config, log) if config.getoption("dist") == "loadgroup" else None
+
+
+def pytest_report_header():
+    """Explain the import errors of a plain ``pytest`` in the environment of ``make test``."""
+    if importlib.util.find_spec("schemathesis") is None:
+        return "Some slow tests need packages that are missing. `make check` installs them."
+    return []
 
 
 def pytest_collection() -> None:

@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
   workflow_call:
 
 permissions:
@@ -12,11 +14,11 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: ${{ matrix.part == 'nightly' && 360 || 90 }}
     strategy:
       fail-fast: false
       matrix:
-        part: [main, long, builds]
+        part: ${{ fromJSON(github.event_name == 'schedule' && '["nightly"]' || '["main", "long", "builds"]') }}
     # The tests need root and Debian 12's packages. They mount file systems and create network
     # namespaces (--privileged), and expect orphaned processes to be reaped (--init).
     container:

@@ -7,7 +7,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from django.utils.asyncio import async_unsafe
 
 from coord.testing import Cluster
 from coord_client import CacheChange, ConnectionState, DecodeError, sync, sync_caches
@@ -80,8 +79,11 @@ def test_slow_callback_delays_only_callbacks(cluster, client, gate):
     assert states.get(timeout=HANG_S) is not ConnectionState.CONNECTED
 
 
+@pytest.mark.needs("django")
 def test_every_callback_can_use_the_client_and_django(cluster, client):
     """``async_unsafe`` is the guard of Django's ORM. All callbacks share one thread."""
+    from django.utils.asyncio import async_unsafe
+
     threads = {}
 
     def using(name):
