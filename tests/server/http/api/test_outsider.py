@@ -2,7 +2,8 @@
 and no byte of a reply reveals a name, value, Stat or password hash of a protected subtree.
 
 Requests are generated from the server's own tables. A new operation or option fails here with a
-KeyError until it is given values.
+KeyError until it is given values. CI leaves out the requests to /v1/revert that combine more than
+three options.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from tests.server.office import SETTINGS
 from tests.support.node import zookeeper as zk
 from tests.support.node.accounts import REQUIRED, change, logged_in
 from tests.support.node.single import Peer, Single, create, put
+from tests.support.sampling import sampled
 from tests.support.store.subtree import subtree
 from tests.support.zookeeper import jute
 from tests.support.zookeeper.jute import flag, i32, i64, text, texts
@@ -103,6 +105,8 @@ class Scene:
         self.history = self.single.store.machine.history_id
         self.replies = []
         """(request, bytes) of everything that the outsider received."""
+        self.revert_options_max = None
+        """If set, limits how many options of a revert differ from their first values."""
         self.owner, ended = (logged_in(self.single, b"ann:secret") for _ in range(2))
         self.sessions = (self.owner.conn.session, ended.conn.session)
         top = rq.Create("/top", b"", (Acl(9, "world", "anyone"), *PRIVATE), 0, 0)
@@ -356,10 +360,13 @@ def http_options(scene, endpoint, schemas):
     if "/dead-letters/" in endpoint.path:
         values["name"] = (LETTER,)
     flags = ("false", "true") if schemas is endpoint.query else BOTH
-    return combinations({
+    choices = combinations({
         name: flags if schema.get("type") == "boolean" else schema.get("enum") or values[name]
         for name, schema in schemas.items()
     })  # fmt: skip
+    if "/revert/" in endpoint.path and (limit := scene.revert_options_max):
+        return [it for it in choices if sum(it[name] != choices[0][name] for name in it) <= limit]
+    return choices
 
 
 def http_requests(scene, endpoint):
@@ -478,8 +485,12 @@ async def scene(api, monkeypatch):
     ids=["anonymous", "other-user", "other-role"],
     indirect=["api"],
 )
-async def test_an_outsider_learns_and_changes_nothing(scene, tmp_path, credential, login):
+@pytest.mark.parametrize("options_max", sampled([3, None], [3]), ids=["sample", "all"])
+async def test_an_outsider_learns_and_changes_nothing(
+    scene, tmp_path, credential, login, options_max
+):
     """No reply, error, cursor, header or event contains a marker."""
+    scene.revert_options_max = options_max
     before = subtree(scene.reader, "/")
     await call_http(scene, login)
     await call_other_routes(scene, login)
