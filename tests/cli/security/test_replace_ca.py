@@ -18,6 +18,7 @@ from coord.cli.security import authority
 from coord.cli.security.replacement import STEPS
 from coord.tls.authority import Identity
 from coord.tls.certificates import load_certificates
+from tests.support.sampling import sampled
 from tests.support.tls.other_ca import Party, pem
 from tests.support.tls.pki import configured
 from tests.support.tls.serving import connect, is_served, listening
@@ -58,12 +59,19 @@ def operator(tmp_path):
     return Operator(tmp_path)
 
 
+@pytest.fixture
+def no_browser_files(monkeypatch):
+    """Leaves tls.p12 empty. Encrypting it takes most of the time of issuing a certificate."""
+    monkeypatch.setattr(Identity, "pkcs12", lambda *_: b"")
+
+
 async def admits(tls, directory):
     async with listening(tls, "client") as port:
         return await is_served(await connect(port, directory))
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.usefixtures("no_browser_files")
+@pytest.mark.parametrize("seed", sampled(range(6), [0]))
 async def test_the_procedures_work_in_any_order(operator, seed):
     """A client that is not revoked can connect, whichever end gets its new files first."""
     rng, good, stolen = random.Random(seed), {"alice", "bob", "eve"}, []
@@ -129,15 +137,17 @@ def test_a_repeated_or_misplaced_step_changes_nothing(operator):
             assert operator.files() == before
 
 
+@pytest.mark.usefixtures("no_browser_files")
 @pytest.mark.parametrize("step", STEPS)
-async def test_a_step_can_be_interrupted_at_any_file(tmp_path, monkeypatch, step):
+async def test_a_step_can_be_interrupted_at_any_file(operator, monkeypatch, step):
     """Nothing but that step is accepted afterwards, and it completes the work."""
     write = authority.replace_file
+    operator.run("revoke", "--client", "eve")
+    for earlier in STEPS[: STEPS.index(step)]:
+        operator.run("replace-ca", earlier)
+    prepared = operator.certs
     for limit in itertools.count(1):
-        operator = Operator(tmp_path / str(limit))
-        operator.run("revoke", "--client", "eve")
-        for earlier in STEPS[: STEPS.index(step)]:
-            operator.run("replace-ca", earlier)
+        operator.certs = shutil.copytree(prepared, operator.place / str(limit))
         budget = iter(range(limit))
 
         def failing(*arguments, budget=budget, **options):
