@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import hashlib
 import random
 from collections import deque
 from typing import TYPE_CHECKING, Any
@@ -25,6 +27,10 @@ if TYPE_CHECKING:
 
     from coord.node.ports import Host, Transport
     from coord.store.log.raft_log import LogWrite
+
+# These servers draw their salts from a seed, so tests ask for the same few password hashes again
+# and again. Each takes over 100 ms.
+hashlib.scrypt = functools.lru_cache(maxsize=1_024)(hashlib.scrypt)
 
 
 class Hands:
