@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import functools
+import gc
 import graphlib
 import os
 import re
@@ -68,10 +69,12 @@ def _nodes(path: Path) -> tuple[ast.AST, ...]:
 
 @pytest.fixture(scope="module", autouse=True)
 def _free_syntax_trees() -> Iterator[None]:
-    """They would slow down each full garbage collection in later tests."""
+    """They slow down each garbage collection, so none runs until they have been freed."""
+    gc.disable()
     yield
     _nodes.cache_clear()
     _tree.cache_clear()
+    gc.enable()
 
 
 def _where(path: Path, node: ast.AST | None = None) -> str:
