@@ -19,9 +19,17 @@ from coord.model.errors import (
 from coord.model.features import LOCK_WAITER_LEVEL
 from coord.model.requests import Create, Multi
 from coord_client import Client, Group, Hold, LeaderElection, Lock, MultiLock, Semaphore
-from tests.support.client.helpers import before_grant, client_of, on_both_lock_paths, settle, until
+from tests.support.client.helpers import (
+    LOCK_LEVELS,
+    before_grant,
+    client_of,
+    on_both_lock_paths,
+    settle,
+    until,
+)
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time, now_ms
+from tests.support.sampling import sampled
 
 HOSTS = {"n1", "n2", "n3"}
 
@@ -519,11 +527,13 @@ async def _cancel_after(turns: int, fault: Callable[[MemoryCluster], None], leve
 
 @in_virtual_time
 @pytest.mark.parametrize("fault", [_at_once, _during_an_outage, _reply_lost, _request_lost])
+@pytest.mark.parametrize("half", sampled([0, 1], [0]))
 async def test_cancelled_acquire_leaves_nothing_behind(
-    fault: Callable[[MemoryCluster], None], feature_level: int
+    fault: Callable[[MemoryCluster], None], feature_level: int, half: int
 ) -> None:
     """Whenever it is cancelled, whatever the network does, the line is empty in the end."""
-    for turns in range(60):
+    # Each half has the even turns on one lock path and the odd turns on the other.
+    for turns in range((half + LOCK_LEVELS.index(feature_level)) % 2, 60, 2):
         await _cancel_after(turns, fault, feature_level)
 
 

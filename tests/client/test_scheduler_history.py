@@ -15,6 +15,7 @@ from tests.support.client.helpers import client_of, until
 from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import fast_in_virtual_time, now_ms
 from tests.support.polling import until as really_until
+from tests.support.sampling import sampled
 
 
 async def store_as_released(client, count, now):
@@ -51,7 +52,12 @@ async def test_the_cost_of_a_run_does_not_grow_with_keep():
 
 
 @pytest.mark.usefixtures("wall_clock")
-@pytest.mark.parametrize("keeps", [(1,), (19,), (20,), (21,), (45,), (60, 25), (60, 3), (25, 60)])
+@pytest.mark.parametrize(
+    "keeps",
+    sampled(
+        [[1], [19], [20], [21], [45], [60, 25], [60, 3], [25, 60]], [[1], [20], [21], [60, 25]]
+    ),
+)
 @fast_in_virtual_time
 async def test_the_history_has_the_last_entries(cluster, keeps):
     """It has ``keep`` of them at every moment, and stores few more, also after a change."""

@@ -38,6 +38,7 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.digest import digest_of
 from coord.store.tables.schema import NEWEST_FORMAT, STATE, open_tables, seal
 from coord.store.tables.write_behind import STEP_RECORDS, BehindTable, WriteBehind
+from tests.support.sampling import sampled
 from tests.support.store.subtree import subtree
 from tests.support.store.tree_fixtures import (
     FailingEnvironment,
@@ -206,6 +207,9 @@ def test_a_big_transaction_pauses(log: Log) -> None:
     assert steps_of(log, commands.encode_write(multi, 0, 0, 0, 0, None)) >= 2
 
 
+@pytest.mark.parametrize(
+    "log", sampled([make_lmdb, make_memory], [make_memory]), ids=["lmdb", "memory"], indirect=True
+)
 def test_the_end_of_a_session_with_all_its_ephemerals_pauses(log: Log) -> None:
     """10,000 deletes of one entry, one revision, nothing left."""
     session = log.open_session()

@@ -34,6 +34,7 @@ from coord.server.http.app import HttpServer
 from coord.server.http.common import waiting
 from coord.server.http.common.params import SESSION, handle_of
 from tests.support.node.single import Single
+from tests.support.sampling import sampled
 
 EXAMPLES: Final = int(os.environ.get("COORD_HTTP_API_EXAMPLES", "2"))
 ENDLESS: Final = "/v1/watch/{path}"
@@ -104,8 +105,18 @@ def handle(served: Served) -> str:
     return told
 
 
-@pytest.mark.parametrize("operation", OPERATIONS, ids=lambda it: it.label)
-@pytest.mark.parametrize("mode", list(GenerationMode), ids=lambda it: it.value)
+CASES: Final = [(mode, it) for mode in GenerationMode for it in OPERATIONS]
+SAMPLE: Final = [
+    (mode, it) for mode, it in CASES if mode is GenerationMode.POSITIVE or "/nodes/" in it.path
+]
+"""Invalid requests take several times as long to generate."""
+
+
+@pytest.mark.parametrize(
+    ("mode", "operation"),
+    sampled(CASES, SAMPLE),
+    ids=[f"{mode.value}-{it.label}" for mode, it in CASES],
+)
 def test_requests_made_from_the_description(
     operation: Any, mode: GenerationMode, served: Served, handle: str
 ) -> None:
