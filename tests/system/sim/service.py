@@ -12,6 +12,7 @@ nothing of how a server notices that it is slow.
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -284,6 +285,9 @@ class Service:
 @contextmanager
 def serving(cluster: Cluster) -> Iterator[Service]:
     """Start a cluster, and let it recover at the end of the block."""
+    # The previous cluster can hold 600 MB of large values in reference cycles. The collector counts
+    # objects and not bytes, so it would let several such clusters pile up.
+    gc.collect()
     with in_force(cluster.plan):
         cluster.prepare()
         service = Service(cluster)
