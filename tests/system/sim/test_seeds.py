@@ -7,7 +7,6 @@ with a description of the bug, and run first.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import tomllib
@@ -17,29 +16,37 @@ from typing import Final
 
 import pytest
 
+from tests.support.sampling import sampled
 from tests.system.sim import keeping, rare_paths
 from tests.system.sim.drawing import draw
-from tests.system.sim.plan import FAULTS
+from tests.system.sim.plan import DEGRADATIONS, FAULTS
 from tests.system.sim.run import Result, run_plan
 
 SEEDS: Final = range(1, 501)
-SEEDS_PER_TEST: Final = 5
-SEEDS_RUN: Final = SEEDS[: int(os.environ.get("COORD_SIM_SEEDS", len(SEEDS)))]
-"""The seeds to run. CI has time for only some, so it sets COORD_SIM_SEEDS."""
-SEEDS_COUNTED: Final = SEEDS_RUN[:100]
+SAMPLE: Final = (1, *range(3, 23), 25, 26, 49, 93)
+"""The seeds that CI runs. Tests below check that they cover each kind of fault."""
+SEEDS_COUNTED: Final = SEEDS[:100]
 """The seeds that must together reach every code path in ``rare_paths``. Their tests run in one
 process, so that the test that counts the paths can reuse the cached results."""
 COUNTED: Final = pytest.mark.xdist_group("counted-seeds")
+TOO_RARE_FOR_THE_SAMPLE: Final = {"read waited for a write"}
+"""So few runs reach these paths that any change of timing could make the sample miss them."""
 ACKNOWLEDGED_MIN: Final = 100
 """The number of operations that each run must complete despite its faults. A run in which nothing
 happens proves nothing."""
 REGRESSIONS: Final = sorted({name for name, _ in keeping.corpus()})
-TWICE: Final = "1-6"
 
 
 @cache
 def _result_of(seed: int) -> Result:
     return run_plan(draw(seed))
+
+
+def _case(seed: int):
+    marks = [] if seed in SAMPLE else [pytest.mark.exhaustive]
+    if seed in SEEDS_COUNTED:
+        marks.append(COUNTED)
+    return pytest.param(seed, marks=marks)
 
 
 def _hold(results: list[Result]) -> None:
@@ -67,38 +74,36 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
 
 @pytest.mark.simulation
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "first",
-    [
-        pytest.param(first, marks=[COUNTED] if first in SEEDS_COUNTED else [])
-        for first in SEEDS_RUN[::SEEDS_PER_TEST]
-    ],
-)
-def test_clusters_hold(first: int) -> None:
+@pytest.mark.parametrize("seed", [_case(seed) for seed in SEEDS])
+def test_clusters_hold(seed: int) -> None:
     """Under each seed's faults, guarantees hold, operations complete and the cluster recovers."""
-    results = [_result_of(seed) for seed in range(first, first + SEEDS_PER_TEST)]
+    result = _result_of(seed)
 
-    _hold(results)
-    idle = {r.plan.seed: r.acknowledged for r in results if r.acknowledged < ACKNOWLEDGED_MIN}
-    assert not idle, f"operations acknowledged, by seed: {idle}"
+    _hold([result])
+    assert result.acknowledged >= ACKNOWLEDGED_MIN
 
 
 @pytest.mark.simulation
 @pytest.mark.long
 @pytest.mark.timeout(900)  # If selected alone, this test runs the seeds itself.
 @COUNTED
-def test_the_seeds_reach_every_rare_path() -> None:
+@pytest.mark.parametrize(
+    ("seeds", "excused"),
+    [
+        pytest.param(SAMPLE, TOO_RARE_FOR_THE_SAMPLE, id="sample"),
+        pytest.param(SEEDS_COUNTED, (), id="counted", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_the_seeds_reach_every_rare_path(seeds, excused) -> None:
     """Each rare code path is reached by some seed. ``python -m tests.system.sim`` prints the
     counts."""
     runs = Counter(
-        name
-        for seed in SEEDS_COUNTED
-        for name in rare_paths.PATHS
-        if _result_of(seed).reached[name]
+        name for seed in seeds for name in rare_paths.PATHS if _result_of(seed).reached[name]
     )
     table = "\n".join(f"{runs[name]:4} {name}" for name in rare_paths.PATHS)
 
-    assert all(runs[name] for name in rare_paths.PATHS), f"of {len(SEEDS_COUNTED)} runs:\n{table}"
+    missed = [name for name in rare_paths.PATHS if not runs[name] and name not in excused]
+    assert not missed, f"of {len(seeds)} runs:\n{table}"
 
 
 def test_the_compiled_simulator_can_lower_thresholds_and_count() -> None:
@@ -125,16 +130,38 @@ def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
         assert struck >= len(SEEDS) // 5, kind
 
 
+def test_the_seeds_that_ci_runs_have_every_kind_of_fault():
+    def kinds(seeds):
+        return {fault.kind for seed in seeds for fault in draw(seed).faults}
+
+    assert kinds(SAMPLE) == kinds(SEEDS)
+
+
+def test_the_seeds_that_ci_runs_degrade_servers_in_every_way():
+    drawn = [it for seed in SAMPLE if (it := draw(seed).degradation).kind]
+
+    assert {it.kind for it in drawn} == set(DEGRADATIONS)
+    assert {(it.voters, it.leader) for it in drawn} == {
+        (3, True),
+        (3, False),
+        (5, True),
+        (5, False),
+    }
+    assert any(it.one_link for it in drawn)
+    assert any(it.large_bytes for it in drawn)
+
+
 @pytest.mark.long
 @pytest.mark.simulation
-def test_a_run_is_a_function_of_its_seed() -> None:
+@pytest.mark.parametrize(("first", "last"), sampled([(1, 6), (8, 9)], [(8, 9)]))
+def test_a_run_is_a_function_of_its_seed(first: int, last: int) -> None:
     """A seed gives the same trace hash in processes with different ``PYTHONHASHSEED`` values."""
     command = [
         sys.executable,
         "-m",
         "tests.system.sim.determinism",
         "--seeds",
-        TWICE,
+        f"{first}-{last}",
         "--workers",
         "1",
     ]
@@ -142,4 +169,4 @@ def test_a_run_is_a_function_of_its_seed() -> None:
     done = subprocess.run(command, cwd=keeping.ROOT, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "6 different traces" in done.stdout
+    assert f"{last - first + 1} different traces" in done.stdout

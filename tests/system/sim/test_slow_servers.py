@@ -4,27 +4,38 @@ from __future__ import annotations
 
 import pytest
 
-from tests.system.sim.drawing import draw
-from tests.system.sim.plan import DEGRADATIONS
+from tests.support.sampling import sampled
 from tests.system.sim.slow_servers import SCENARIOS, SEED
+
+VARIANTS = {
+    "leader-downlink",
+    "follower-uplink",
+    "follower-narrow-uplink",
+    "follower-latency",
+    "follower-loss",
+    "follower-mtu",
+    "follower-slow-disk",
+    "follower-cpu",
+    "leader-stuck-disk",
+    "one-link-bandwidth",
+    "two-of-five",
+    "dead-leader-slower-disk",
+    "all-uplinks",
+    "all-latency",
+    "all-distant-and-large",
+    "all-cpu",
+    "all-links-before-load",
+    "operators-choice-disk",
+    "operators-choice-uplink",
+    "handover-off-cpu",
+    "two-faults-of-five",
+}
+"""CI leaves these out. It runs the function of each with other arguments, and each kind of fault.
+A scenario that was written for a real bug does not belong here."""
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("name", sampled(SCENARIOS, SCENARIOS.keys() - VARIANTS))
 def test_a_scenario_holds(name):
     """The docstring of each scenario's function says what it requires."""
     SCENARIOS[name](SEED)
-
-
-def test_the_seeds_that_ci_runs_degrade_servers_in_every_way():
-    drawn = [it for seed in range(1, 101) if (it := draw(seed).degradation).kind]
-
-    assert {it.kind for it in drawn} == set(DEGRADATIONS)
-    assert {(it.voters, it.leader) for it in drawn} == {
-        (3, True),
-        (3, False),
-        (5, True),
-        (5, False),
-    }
-    assert any(it.one_link for it in drawn)
-    assert any(it.large_bytes for it in drawn)
