@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.sampling import sampled
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_S
@@ -64,7 +65,7 @@ class Simulation:
         return cluster.running()[0].tree()
 
 
-@pytest.fixture(params=range(2))
+@pytest.fixture(params=sampled(range(2), [0]))
 def sim(request):
     """A simulation that injects each of FAULTS once, in a seeded order."""
     draw = random.Random(request.param)

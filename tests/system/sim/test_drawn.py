@@ -8,6 +8,7 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 
+from tests.support.sampling import sampled
 from tests.system.sim import drawn
 from tests.system.sim.keeping import report
 from tests.system.sim.plan import Plan, from_json, to_json
@@ -18,11 +19,11 @@ pytestmark = pytest.mark.long
 
 EXAMPLES: Final = 25
 """The number of plans to run. It is small because each simulates a whole cluster."""
+EXAMPLES_IN_CI: Final = 5
 
 _settings = settings(
     deadline=None,
     derandomize=True,
-    max_examples=EXAMPLES,
     phases=(Phase.explicit, Phase.generate, Phase.shrink),
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large],
 )
@@ -30,13 +31,18 @@ _settings = settings(
 
 @pytest.mark.simulation
 @pytest.mark.timeout(600)
-@_settings
-@given(plans())
-def test_drawn_plans_hold(plan: Plan) -> None:
+@pytest.mark.parametrize("examples", sampled([EXAMPLES_IN_CI, EXAMPLES], [EXAMPLES_IN_CI]))
+def test_drawn_plans_hold(examples: int) -> None:
     """No generated plan violates an invariant or a checker's rule."""
-    result = run_plan(plan)
 
-    assert not result.problems, report(result)
+    @settings(_settings, max_examples=examples)
+    @given(plans())
+    def holds(plan: Plan) -> None:
+        result = run_plan(plan)
+
+        assert not result.problems, report(result)
+
+    holds()
 
 
 @settings(max_examples=50, deadline=None)

@@ -6,6 +6,7 @@ from typing import Final
 
 import pytest
 
+from tests.support.sampling import sampled
 from tests.system.sim import library, programs
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.checkers import exactly_once, revision_order
@@ -22,7 +23,7 @@ LIMIT_US: Final = 600 * US_PER_S
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3], [1]))
 def test_a_counter_is_exact_through_kills(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A counter that three clients increment ends at exactly the number of increments, although
     nodes are killed between commit and apply, between apply and reply, during log writes, around

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coord.model.features import FEATURE_LEVEL
+from tests.support.sampling import sampled
 from tests.system.sim import keeping
 from tests.system.sim.plan import Fault, Knobs, Plan
 from tests.system.sim.run import run_plan
@@ -21,7 +22,7 @@ FAULTS = (
 
 @pytest.mark.simulation
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", sampled([1, 2], [1]))
 def test_every_checker_holds(seed):
     """All checkers pass when the client library, a ZooKeeper client and a native client send writes
     that span several log entries while leaders fail."""

@@ -17,6 +17,7 @@ from coord.node.gateway.sessions import takeover
 from coord_client import LeaderElection
 from coord_client._network.liveness import Liveness
 from coord_client.connection import Connector
+from tests.support.sampling import sampled
 from tests.system.sim.app_client import AppClient
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.contenders import is_held
@@ -199,7 +200,7 @@ def test_the_rule_catches_a_planted_bug(world, monkeypatch, scenario, bug):
         scenario(world)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", sampled(range(10), range(2)))
 def test_the_rule_holds_under_random_faults(seed):
     """Connections also break at random. Afterwards there is a leader."""
     draw = random.Random(seed)

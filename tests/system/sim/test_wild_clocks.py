@@ -11,6 +11,7 @@ from typing import Final
 
 import pytest
 
+from tests.support.sampling import sampled
 from tests.system.sim import keeping
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.drawing import draw_wild
@@ -19,19 +20,17 @@ from tests.system.sim.run import run_plan
 pytestmark = pytest.mark.long
 
 SEEDS: Final = range(1, 11)
-SEEDS_PER_TEST: Final = 5
 NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")
 """The rules that are guaranteed only while clock drift is within its bound."""
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
-def test_what_needs_no_clock_stands(first: int) -> None:
+@pytest.mark.parametrize("seed", sampled(SEEDS, SEEDS[:2]))
+def test_what_needs_no_clock_stands(seed: int) -> None:
     """With extreme drift, all invariants hold, as do all rules that do not depend on clocks."""
-    results = [run_plan(draw_wild(seed)) for seed in range(first, first + SEEDS_PER_TEST)]
+    result = run_plan(draw_wild(seed))
 
-    failed = [keeping.report(result) for result in results if result.problems]
-    assert not failed, "\n\n".join(failed)
+    assert not result.problems, keeping.report(result)
 
 
 def _claim(cluster: Cluster) -> None:
@@ -39,6 +38,7 @@ def _claim(cluster: Cluster) -> None:
 
 
 @pytest.mark.simulation
+@pytest.mark.exhaustive  # Few seeds violate a rule, so a sample could miss them all.
 def test_what_needs_clocks_does_not() -> None:
     """The drift is large enough to violate the rules in NEED_CLOCKS if the checkers are told to
     apply them. It violates no other rule."""
