@@ -13,6 +13,7 @@ import pytest
 from coord.store.tables.sessions import NOBODY
 from coord_client import connect
 from tests.support.cluster.processes import ServedNode
+from tests.support.sampling import sampled
 from tests.system.mutants import hunting, ledger, raft_mutants
 from tests.system.mutants.catalogue import BY_NAME, MUTANTS
 from tests.system.mutants.focus import FOCUSES, draw_in
@@ -31,7 +32,16 @@ SAMPLE = (
     "retried-under-new-number",
     "lock-without-fence",
 )
-"""Cheap to catch, one of each kind; ``python -m tests.system.mutants check`` looks for all."""
+"""The bugs that CI looks for with plans: cheap to catch, and one of each kind."""
+SAMPLE_ELSEWHERE = (
+    *ledger.ONLY_BARE,
+    "question-replaces-chunk",
+    "write-forwarded-again",
+    "slow-leader-stays",
+    "sessions-age-while-cut-off",
+)
+"""The same for the bugs that no plan shows. ``corruption/test_damage.py`` has the one in files."""
+IN_PLANS = [name for name in BY_NAME if name not in ledger.ELSEWHERE]
 
 
 # --- the list -----------------------------------------------------------------------------------
@@ -94,16 +104,17 @@ def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("name", SAMPLE)
+@pytest.mark.timeout(1800)  # If the recorded seed no longer catches the bug, a search follows.
+@pytest.mark.parametrize("name", sampled(IN_PLANS, SAMPLE))
 def test_a_planted_bug_is_noticed(name: str) -> None:
     """The recorded run notices it, or, if what seeds mean has shifted, one of a few others."""
-    found = hunting.check(name, runs_max=30)
+    found = hunting.check(name, runs_max=30 if name in SAMPLE else hunting.CHECK_RUNS_MAX)
 
     assert found.by
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("name", sorted(ledger.ELSEWHERE))
+@pytest.mark.parametrize("name", sampled(sorted(ledger.ELSEWHERE), SAMPLE_ELSEWHERE))
 def test_what_no_cluster_shows_is_noticed_elsewhere(name: str) -> None:
     """``check`` knows where to look, and says by what name."""
     assert hunting.check(name).by
