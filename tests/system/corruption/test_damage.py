@@ -37,6 +37,7 @@ class _Wrong(Exception):  # noqa: N818 - what the control waits for
 
 
 @pytest.mark.uncompiled
+@pytest.mark.exhaustive  # One of its trials spins until the time limit.
 def test_without_checks_the_trials_find_wrong_answers(monkeypatch) -> None:
     """The control: a store that believes what it reads is caught."""
     # Without checks, some damage makes the store hang. That is not the outcome sought here.

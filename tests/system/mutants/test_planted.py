@@ -160,6 +160,7 @@ def test_the_documentation_lists_the_figures() -> None:
 @pytest.mark.long
 @pytest.mark.simulation
 @pytest.mark.timeout(300)
+@pytest.mark.exhaustive
 def test_the_lines_run_where_nothing_fails() -> None:
     """Most of the changed lines are executed by a few runs that pass: a catch is not owed to code
     that runs only when things are wrong already. ``python -m tests.system.mutants reach`` looks at

@@ -82,8 +82,16 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
     ("alter", "faults", "names"),
     [
         (_disks_lie, ("kill", "power"), ("durable", "survives", "completeness", "matching")),
-        (_reads_do_not_ask, ("halves", "isolate"), ("revision_order/stale",)),
-        (_leader_is_impatient, ("clients",), ("sessions/E3",)),
+        # These two are slow, and CI's sample of planted bugs has a bug of each kind.
+        pytest.param(
+            _reads_do_not_ask,
+            ("halves", "isolate"),
+            ("revision_order/stale",),
+            marks=pytest.mark.exhaustive,
+        ),
+        pytest.param(
+            _leader_is_impatient, ("clients",), ("sessions/E3",), marks=pytest.mark.exhaustive
+        ),
         (_one_node_applies_something_else, ("kill",), ("equal-digests",)),
     ],
 )

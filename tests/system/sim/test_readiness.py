@@ -13,6 +13,7 @@ from coord.model.fault_tolerance import removed, strength
 from coord.model.features import FEATURE_LEVEL
 from coord.node.access import NodeAccess
 from coord.server.http.monitoring import health, metrics
+from tests.support.sampling import sampled
 from tests.system.sim import rolling
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.engine.kernel import US_PER_S
@@ -190,7 +191,7 @@ def test_a_new_cluster_is_healthy_at_once_and_a_wait_takes_seconds(cluster):
     assert cluster.kernel.now_us - began_us < 8 * US_PER_S
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", sampled([3, 5], [3]))
 def test_readiness_does_not_flap_under_full_load(nodes):
     """Also not for a server of a release that reports only its position."""
     plan = Plan(2, nodes=nodes, clients=3, depth=4, think_ms=0, programs=("counter", "sequence"))

@@ -15,6 +15,7 @@ import pytest
 from coord.model.znode import CreateMode
 from coord.session.expiry import GRACE_MS
 from coord.store.datadir.open import MemberStore
+from tests.support.sampling import sampled
 from tests.system.sim import programs
 from tests.system.sim.chores import Setup
 from tests.system.sim.clients import SimClient
@@ -40,7 +41,7 @@ def _is_succeeded(cluster: Cluster, term: int) -> bool:
 
 
 @pytest.mark.simulation
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", sampled(range(6), range(2)))
 def test_a_leader_whose_disk_is_stuck_is_succeeded_within_three_seconds(seed: int) -> None:
     """Within three seconds of the leader's disk hanging, a new leader acknowledges a write."""
     plan = Plan(seed, clients=3, library_every=seed % 2, programs=("register",), think_ms=50)
