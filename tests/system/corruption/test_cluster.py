@@ -102,6 +102,7 @@ async def test_a_log_damaged_while_the_node_was_down(cluster: BusyCluster) -> No
     await voters(cluster, 3)
 
 
+@pytest.mark.exhaustive
 async def test_a_log_damaged_below_the_leader(cluster: BusyCluster) -> None:
     """The scrub, or whatever reads it first, ends the leader; another one goes on."""
     leader = await cluster.leader()
@@ -129,6 +130,7 @@ async def test_a_tree_damaged_below_a_node_is_built_anew(cluster: BusyCluster) -
     await cluster.audit()
 
 
+@pytest.mark.exhaustive
 async def test_a_node_ended_by_a_signal_invalidates_its_tree(cluster: BusyCluster) -> None:
     """The end of the mapped file is gone: reading it is fatal, and the next start knows."""
     struck = await cluster.leader() % 3 + 1
