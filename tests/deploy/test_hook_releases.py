@@ -5,16 +5,13 @@ The hook falls back to a weaker rule if its import fails, so it would still seem
 
 from __future__ import annotations
 
-import os
-import subprocess
+import shutil
 
 import pytest
 
-from tests.support.cluster.releases import CURRENT, ROOT, check_out
+from tests.support.cluster.releases import CURRENT, source_of
 
 HOOK = "deploy/helm/coord/files/wait_for_quorum.py"
-RELEASE_0_6 = "5fe684f54768272eb52422b54d0ff613735e9331"
-"""The first release whose hook imports from the image."""
 PROGRAM = """
 import pathlib, sys, types
 sys.path.insert(0, sys.argv[1])
@@ -43,31 +40,23 @@ print(sum(slept))
 
 
 @pytest.fixture
-def released_hook():
-    """The text of the hook. A missing commit is treated like a missing tool."""
-    try:
-        return subprocess.check_output(["git", "-C", ROOT, "show", f"{RELEASE_0_6}:{HOOK}"])
-    except (FileNotFoundError, subprocess.CalledProcessError):
-        reason = f"needs commit {RELEASE_0_6[:7]}: use a git clone; git fetch --unshallow"
-    if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):
-        pytest.fail(reason, pytrace=False)
-    pytest.skip(reason)
+def released(tmp_path_factory):
+    """The first release whose hook imports from the image."""
+    return source_of("0.6.0", tmp_path_factory)
 
 
-def _stop_time(hook, image, directory):
-    (directory / "wait_for_quorum.py").write_bytes(hook)
+def _stop_time(chart, image, directory):
+    shutil.copy(chart.root / HOOK, directory)
     return float(image.output("-c", PROGRAM, directory))
 
 
 def test_the_current_hook_uses_the_rule_of_the_current_image(tmp_path):
-    assert _stop_time((ROOT / HOOK).read_bytes(), CURRENT, tmp_path) == 103
+    assert _stop_time(CURRENT, CURRENT, tmp_path) == 103
 
 
-def test_the_released_hook_uses_the_rule_of_the_current_image(released_hook, tmp_path):
-    assert _stop_time(released_hook, CURRENT, tmp_path) == 103
+def test_the_released_hook_uses_the_rule_of_the_current_image(released, tmp_path):
+    assert _stop_time(released, CURRENT, tmp_path) == 103
 
 
-@pytest.mark.usefixtures("released_hook")
-def test_the_current_hook_uses_the_rule_of_the_released_image(tmp_path, tmp_path_factory):
-    image = check_out(RELEASE_0_6, tmp_path_factory.mktemp("release"))
-    assert _stop_time((ROOT / HOOK).read_bytes(), image, tmp_path) == 103
+def test_the_current_hook_uses_the_rule_of_the_released_image(released, tmp_path):
+    assert _stop_time(CURRENT, released, tmp_path) == 103

@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[3]
 COMPAT = ROOT / "tests/system/compat"
 PINNED = COMPAT / "pinned"
-SOURCE_DIRECTORIES = ("coord", "client", "jepsen-lite", "examples")
+SOURCE_DIRECTORIES = ("coord", "client", "jepsen-lite", "examples", "deploy")
 
 
 class MissingCommitError(Exception):
@@ -116,6 +116,23 @@ def releases():
     found = [Release(path.parent) for path in PINNED.glob("*/commit")]
     assert found, f"no release is pinned in {PINNED}"
     return sorted(found, key=lambda each: [int(part) for part in each.name.split(".")])
+
+
+_sources = {}
+
+
+def source_of(name, tmp_path_factory):
+    """The code of a release, extracted once. A missing commit is treated like a missing tool."""
+    commit = Release(PINNED / name).commit
+    try:
+        if name not in _sources:
+            _sources[name] = check_out(commit, tmp_path_factory.mktemp("release"))
+        return _sources[name]
+    except MissingCommitError:
+        reason = f"needs commit {commit[:7]}: use a git clone; git fetch --unshallow"
+    if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):
+        pytest.fail(reason, pytrace=False)
+    pytest.skip(reason)
 
 
 def parameter(release, *marks):

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
-from tests.support.cluster.releases import MissingCommitError, check_out, parameter, releases
+from tests.support.cluster.releases import parameter, releases, source_of
 
 pytest.register_assert_rewrite(
     "tests.system.compat.contents",
+    "tests.system.compat.contents_0_6",
     "tests.system.compat.contents_level_2",
     "tests.system.compat.contents_level_3",
 )
@@ -21,19 +20,13 @@ def _patient_wire(monkeypatch):
     monkeypatch.setattr("tests.support.zookeeper.wire.PATIENCE_S", 120.0)
 
 
-@pytest.fixture(scope="session", params=[parameter(each) for each in releases()])
+@pytest.fixture(params=[parameter(each) for each in releases()])
 def release(request):
     """The recorded files of a release."""
     return request.param
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture
 def released_source(release, tmp_path_factory):
-    """The code of the release. A missing commit is treated like a missing tool."""
-    try:
-        return check_out(release.commit, tmp_path_factory.mktemp("release"))
-    except MissingCommitError:
-        reason = f"needs commit {release.commit[:7]}: use a git clone; git fetch --unshallow"
-    if {"all", "git"} & set(os.environ.get("COORD_REQUIRE", "").replace(" ", "").split(",")):
-        pytest.fail(reason, pytrace=False)
-    pytest.skip(reason)
+    """The code of the release."""
+    return source_of(release.name, tmp_path_factory)

@@ -13,7 +13,7 @@ from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import CURRENT, check_out, for_releases, for_upgrades, releases
+from tests.support.cluster.releases import CURRENT, for_releases, for_upgrades, releases, source_of
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
@@ -104,13 +104,13 @@ async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_p
 
 @for_releases(lambda release: release.name == "0.2.0")
 @pytest.mark.parametrize("is_misapplied", [False, True])
-async def test_data_that_0_3_left_after_a_crash(release, released_source, is_misapplied, tmp_path):
+async def test_data_that_0_3_left_after_a_crash(
+    release, released_source, is_misapplied, tmp_path, tmp_path_factory
+):
     """Its log has no barrier, so a snapshot must keep 0.2.0 out. If 0.2.0 has already replayed the
     log, the lost write returns."""
-    (tmp_path / "source").mkdir()
-    commit = next(each.commit for each in releases() if each.name == "0.3.0")
     with Server(tmp_path / "data") as server:
-        server.serve(check_out(commit, tmp_path / "source"))
+        server.serve(source_of("0.3.0", tmp_path_factory))
         await write(server, level=3)
         reboot(server)
         if is_misapplied:

@@ -7,24 +7,19 @@ import json
 import subprocess
 import sys
 from collections import Counter
-from types import SimpleNamespace
 
 import pytest
 
 from coord_client import errors, sync
-from tests.support.cluster.releases import CURRENT, parameter
+from tests.support.cluster.releases import CURRENT, for_releases
 from tests.support.polling import HANG_AFTER_S, wait_until
 
-COMMITS = {"0.4.0": "c2108e20", "0.5.0": "844f2c94"}
+RELEASES = ("0.4.0", "0.5.0")
 """The last releases that keep a job's history in one znode."""
 pytestmark = [
     pytest.mark.integration,
     pytest.mark.long,
-    pytest.mark.parametrize(
-        "release",
-        [parameter(SimpleNamespace(name=name, commit=commit)) for name, commit in COMMITS.items()],
-        indirect=True,
-    ),
+    for_releases(lambda release: release.name in RELEASES),
 ]
 KEEP = 1_000
 FUNCTION = """
