@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import shlex
 
 from coord_client import sync
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, free_port
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import COMPAT
+from tests.support.cluster.releases import COMPAT, CURRENT
 from tests.system.compat.compare import AT_LEAST, REQUIRED
 from tests.system.compat.introspect import PRIVATE
 
@@ -103,6 +105,8 @@ COMMAND_LINES = (
     "coord set-aside --dir {data}",
 )
 """Run in this order. Later releases may append lines, but must not change these."""
+OWN_PROCESS = ("lock", "elect", "serve")
+"""Commands that start a job or configure the whole process."""
 ENUMERATED_LABELS = ("queue", "check", "certificate", "listener")
 """Metric labels whose values do not depend on what the server has done."""
 HISTORY = """\
@@ -188,7 +192,7 @@ def _results(source, server, scratch):
     values = {"closed": f"{HOST}:{free_port()}", "data": server.directory, "hosts": server.client}
     for line in COMMAND_LINES:
         words = [word.format(**values) for word in shlex.split(line)]
-        done = source.run("-m", *words, environment=server.command_environment, cwd=scratch)
+        done = _run(source, words, server.command_environment, scratch)
         result = {"exit code": done.returncode}
         if "--json" in words and done.stdout:
             result["keys"] = _keys(json.JSONDecoder().raw_decode(done.stdout)[0])
@@ -196,6 +200,13 @@ def _results(source, server, scratch):
             with sync.connect(server.client) as client:
                 values["first_revision"] = client.get("/cli").stat.czxid
         yield line, result
+
+
+def _run(source, words, environment, directory):
+    if source is not CURRENT or words[0] != "coord" or words[1] in OWN_PROCESS:
+        return source.run("-m", *words, environment=environment, cwd=directory)
+    with contextlib.chdir(directory):
+        return run_coord(*words[1:], environment=environment)
 
 
 def _keys(value):

@@ -12,6 +12,7 @@ from coord.model.features import FEATURE_LEVEL
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
+from tests.support.cluster.commands import coord_output, run_coord
 from tests.support.cluster.released_servers import Server
 from tests.support.cluster.releases import CURRENT, for_releases, for_upgrades, releases, source_of
 from tests.support.polling import until
@@ -90,12 +91,12 @@ async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_p
         if origin == "restored":
             releases()[-1].decompress("backup.gz", tmp_path / "file")
             options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
-            CURRENT.output("-m", "coord", "restore", tmp_path / "file", *options)
+            await coord_output("restore", tmp_path / "file", *options)
         elif origin == "imported":
             releases()[-1].decompress("export.gz", tmp_path / "file")
             initial = f"1={server.peer}/{server.client}"
             options = ("--dir", server.directory, "--id", 1, "--initial", initial)
-            CURRENT.output("-m", "coord", "import", "file", tmp_path / "file", *options)
+            await coord_output("import", "file", tmp_path / "file", *options)
         server.serve(CURRENT)
         await write(server)
         reboot(server)
@@ -144,8 +145,9 @@ async def test_rollback_of_followers(release, released_source, tmp_path):
         async with asyncio.timeout(60):
             status = {"warnings": []}
             while not (status["warnings"] and status["headline"].endswith("server 3 is too old")):
-                command = ("-m", "coord", "status", "--json", "--hosts", hosts)
-                status = json.loads((await asyncio.to_thread(CURRENT.run, *command)).stdout)
+                await asyncio.sleep(0.1)
+                command = ("status", "--json", "--hosts", hosts)
+                status = json.loads((await asyncio.to_thread(run_coord, *command)).stdout)
         assert "servers 1 and 2; " + release.name in status["warnings"][0]
         reboot(first)
         reboot(second)

@@ -11,6 +11,7 @@ import pytest
 
 from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
+from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
 from tests.support.cluster.releases import COMPAT, CURRENT, for_upgrades
 from tests.system.compat import contents, contents_level_2, contents_level_3
@@ -209,11 +210,8 @@ async def _finalize(server, level):
     """Use the commands as an operator does."""
 
     async def coord(*arguments):
-        command = ("-m", "coord", *arguments, "--json")
         environment = server.command_environment
-        return json.loads(
-            await asyncio.to_thread(CURRENT.output, *command, environment=environment)
-        )
+        return json.loads(await coord_output(*arguments, "--json", environment=environment))
 
     if level == FEATURE_LEVEL:
         assert await coord("upgrade", "finalize") == {"feature_level": level, "raised": False}

@@ -19,7 +19,9 @@ import tomllib
 from contextlib import suppress
 from pathlib import Path
 
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, ServedNode, free_port
+from tests.support.polling import HANG_AFTER_S
 from tests.support.snippets import blocks, section, typed
 
 ROOT = Path(__file__).parents[3]
@@ -86,6 +88,19 @@ class Machine:
                 print(f"{time.strftime('%X', time.gmtime())} $ {script}\n{said}")  # noqa: T201
         assert process.returncode in codes, f"{script}\n{said}"
         return said
+
+    async def poll(self, line, condition, codes=(0,)):
+        """Repeat a ``coord`` command in this process until its output meets ``condition``."""
+        _, *words = shlex.split(self.localize(line), comments=True)
+        deadline = time.monotonic() + HANG_AFTER_S
+        while True:
+            done = await asyncio.to_thread(run_coord, *words, environment=self.variables)
+            said = done.stdout + done.stderr
+            assert done.returncode in codes, f"{line}\n{said}"
+            if condition(said):
+                return said
+            assert time.monotonic() < deadline, f"{line} keeps saying:\n{said}"
+            await asyncio.sleep(0.3)
 
 
 class Server(ServedNode):

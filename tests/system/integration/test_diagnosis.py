@@ -6,12 +6,12 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import urllib.request
 from types import SimpleNamespace
 
 import pytest
 
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, READY_WITHIN_S, free_port, initial_members
 from tests.support.polling import wait_until
 
@@ -20,8 +20,7 @@ pytestmark = pytest.mark.long
 
 def coord(cluster, *words):
     """The output of a command."""
-    command = [sys.executable, "-m", "coord", *words, "--hosts", cluster.hosts]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    done = run_coord(*words, "--hosts", cluster.hosts)
     return done.stdout + done.stderr
 
 
@@ -125,7 +124,7 @@ def test_a_duplicate_id(make_cluster, has_formed):
     wrong.start(initial)
     wait_logged(cluster[1], "is a server id used twice")
     both = f"{real.client} and {wrong.client} both run as server 2"
-    wait_until(lambda: both in coord(cluster, "status"), both)
+    wait_until(lambda: both in coord(cluster, "status"), both, every_s=0.2)
 
     for words in (["status"], ["doctor"], ["member", "list"]):
         shown = coord(cluster, *words)
@@ -153,7 +152,7 @@ def test_a_server_that_lost_its_disk_leads_to_the_survivor(make_cluster):
         SimpleNamespace(hosts=cluster[1].client),
         "servers 1 and 2 cannot vote: no data",
     )
-    wait_until(lambda: verdict in coord(first, "status"), verdict)
+    wait_until(lambda: verdict in coord(first, "status"), verdict, every_s=0.2)
 
     shown = coord(first, "status")
     assert cluster[3].client in shown
@@ -175,4 +174,6 @@ def test_advertised_addresses_copied_from_another_server(make_cluster):
 
     cluster[3].stop()
     cluster.start(3)
-    wait_until(lambda: "healthy, led by" in coord(cluster, "status"), "a healthy status")
+    wait_until(
+        lambda: "healthy, led by" in coord(cluster, "status"), "a healthy status", every_s=0.2
+    )

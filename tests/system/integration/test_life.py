@@ -100,11 +100,10 @@ class Life:
                 await client.get("/app")
 
     async def wait_healthy(self, showing=""):
-        async def is_healthy():
-            said = await self.desk.run("coord status", codes=[0, 69])
+        def is_healthy(said):
             return "\nhealthy" in said and "warning" not in said and showing in said
 
-        await until(is_healthy)
+        await self.desk.poll("coord status", is_healthy, codes=[0, 69])
 
     async def check_bans(self):
         for host in self.hosts:
@@ -249,12 +248,11 @@ class Life:
         """
         allowed = {"disk-latency", "disk-space", "file-system", "event-loop", "open-files"}
 
-        async def clean_report():
-            said = await self.desk.run("coord doctor", codes=[0, 1, 2])
+        def is_clean(said):
             found = set(re.findall(r"^(?:warning|critical) +(\S+)", said, re.MULTILINE))
-            return found <= allowed and said
+            return found <= allowed
 
-        return await until(clean_report, lambda: "coord doctor keeps reporting a problem")
+        return await self.desk.poll("coord doctor", is_clean, codes=[0, 1, 2])
 
     async def practise_restore(self, name):
         """In the operator's usual shell, whose variables name the real cluster."""
@@ -375,11 +373,8 @@ class Life:
             for host in others:
                 await host.follow(joining)
             ids = {"2": str(others[0].id), "3": str(others[1].id)}
-
-            async def are_waiting():
-                return (await first.run(command(adding, "coord member list"))).count("waiting") >= 2
-
-            await until(are_waiting)
+            listing = command(adding, "coord member list")
+            await first.poll(listing, lambda said: said.count("waiting") >= 2)
             for line in typed(adding):
                 machine = first if line.startswith("coord member") else self.desk
                 await machine.run(re.sub(r"(?<= )[23]$", lambda it: ids[it[0]], line))

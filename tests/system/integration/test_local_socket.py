@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
-import subprocess
-import sys
 from contextlib import suppress
 
 import aiohttp
@@ -15,16 +12,14 @@ import pytest
 from coord.model.acl import ALL, Acl
 from coord.model.errors import NoAuthError
 from coord_client import CreateMode, connect
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, four_letter_word, free_port
 from tests.support.polling import wait_until
 
 
 def coord(*words, **environment):
     """Run a command."""
-    command = [sys.executable, "-m", "coord", *map(str, words), "--timeout", "60"]
-    return subprocess.run(
-        command, env=os.environ | environment, capture_output=True, text=True, check=False
-    )
+    return run_coord(*words, "--timeout", "60", environment=environment)
 
 
 @pytest.mark.parametrize("is_trusted", [True, False])
