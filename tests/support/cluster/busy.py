@@ -78,12 +78,10 @@ class BusyCluster:
 
     async def wait_for_writes(self, count: int) -> float:
         """Wait until every writer has been acknowledged so many more; when that was."""
-        wanted = [len(writer.acked) + count for writer in self.writers]
+        for writer in self.writers:
+            writer.wanted = len(writer.acked) + count
         async with asyncio.timeout(PATIENCE_S):
-            while any(
-                len(writer.acked) < enough
-                for writer, enough in zip(self.writers, wanted, strict=True)
-            ):
+            while any(len(writer.acked) < writer.wanted for writer in self.writers):
                 await asyncio.sleep(POLL_S)
         return time.monotonic()
 

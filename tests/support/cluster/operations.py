@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -15,6 +16,7 @@ from coord_client import Client, connect
 from tests.support.cluster.processes import Cluster
 
 PATIENCE_S = 20.0
+POLL_S = 0.05
 
 
 def to(cluster: Cluster, *nodes: int) -> Client:
@@ -42,6 +44,7 @@ async def same_state(cluster: Cluster) -> None:
             assert len(found) == 1, f"nodes differ at one revision: {found}"
             return
         assert time.monotonic() < deadline_s, f"nodes do not come to one revision: {found}"
+        await asyncio.sleep(POLL_S)
 
 
 async def changed(client: Client, action: str, node: int) -> None:
@@ -54,6 +57,7 @@ async def changed(client: Client, action: str, node: int) -> None:
             await client.admin.change_member(action, node)
         except MembershipError as error:
             refusal = str(error)
+            await asyncio.sleep(POLL_S)
             await client.sync("/")
         else:
             return
@@ -69,6 +73,7 @@ async def voters_are(client: Client, wanted: set[int]) -> None:
         if voters == wanted and not members.is_joint and not members.waiting:
             return
         assert time.monotonic() < deadline_s, f"the membership stays {members}"
+        await asyncio.sleep(POLL_S)
         await client.sync("/")
 
 

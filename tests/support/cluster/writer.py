@@ -6,6 +6,9 @@ import asyncio
 
 from coord_client import connect
 
+PAUSE_S = 0.02
+"""Between writes that no test waits for. Without it, two writers take more than a core."""
+
 
 class Writer:
     """Creates one numbered node after the other under its own directory.
@@ -17,6 +20,8 @@ class Writer:
         self.name = name
         self.root = f"/writers/{name}"
         self.acked: list[int] = []
+        self.wanted = 0
+        """It does not pause until this many writes are acknowledged."""
         self._client = connect(hosts, client_name=name)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
@@ -33,6 +38,8 @@ class Writer:
             await self._client.create(f"{self.root}/{number:09d}", b"x" * 100, timeout_s=60)
             self.acked.append(number)
             number += 1
+            if number >= self.wanted:
+                await asyncio.sleep(PAUSE_S)
 
     async def stop(self) -> None:
         """Finish the write under way."""

@@ -104,10 +104,12 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
         hosts = ",".join(each.client for each in servers)
         async with running_programs(release, released_source, hosts), _load(hosts) as pause:
             for number, (server, end, version, leader, entry) in enumerate(steps):
-                before = await contents.read_state(server, writers)
+                async with pause:
+                    before = await contents.read_state(server, writers)
                 await asyncio.to_thread(end, server)
                 await asyncio.to_thread(server.serve, version, servers)
-                after = await contents.read_state(server, writers)
+                async with pause:
+                    after = await contents.read_state(server, writers)
                 older, newer = (before, after) if version is CURRENT else (after, before)
                 for part in ("znodes", "history", "ended"):
                     assert_compatible(older[part], newer[part])

@@ -27,7 +27,7 @@ def is_direct() -> bool:
 
 @pytest.fixture
 async def cluster(tmp_path: Path, library: Path, is_direct: bool) -> AsyncIterator[FaultyCluster]:
-    """Three nodes that serve, and two clients that write without a pause."""
+    """Three nodes that serve, and two clients that keep writing."""
     made = FaultyCluster(tmp_path, library, is_direct=is_direct and syncs_direct_writes(tmp_path))
     try:
         await made.start()
