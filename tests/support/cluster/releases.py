@@ -135,25 +135,41 @@ def source_of(name, tmp_path_factory):
     pytest.skip(reason)
 
 
-def parameter(release, *marks):
-    """A value for the ``release`` fixture. One worker runs a release's tests, so that its source is
-    extracted and compiled to bytecode once."""
-    group = pytest.mark.xdist_group(f"compat-{release.name}")
-    return pytest.param(release, id=release.name, marks=[group, *marks])
+ALL = tuple(each.name for each in releases())
+OLDEST, NEWEST = ALL[0], ALL[-1]
 
 
-def for_releases(condition):
-    """A mark that runs a test only for the releases that meet ``condition``."""
+def parameter(release, *values, is_sampled=True):
+    """A value for the ``release`` fixture, and for further arguments. One worker runs a release's
+    tests, so that its source is extracted and compiled to bytecode once."""
+    marks = [pytest.mark.xdist_group(f"compat-{release.name}")]
+    if not is_sampled:
+        marks.append(pytest.mark.exhaustive)
+    return pytest.param(release, *values, id="-".join([release.name, *values]), marks=marks)
+
+
+def for_releases(condition, sample=ALL):
+    """A mark that runs a test only for the releases that meet ``condition``. CI runs it for those
+    named in ``sample``, and ``make test-all`` for the others too."""
     chosen = [each for each in releases() if condition(each)]
-    assert chosen
-    return pytest.mark.parametrize("release", [parameter(each) for each in chosen], indirect=True)
+    assert any(each.name in sample for each in chosen)
+    parameters = [parameter(each, is_sampled=each.name in sample) for each in chosen]
+    return pytest.mark.parametrize("release", parameters, indirect=True)
 
 
 def for_upgrades(condition=lambda _release: True):
-    """Like ``for_releases``, but CI runs the test only for the oldest and the newest release that
-    meet ``condition``. ``make test-releases`` runs it for the others."""
-    chosen = [each for each in releases() if condition(each)]
-    assert chosen
-    marks = dict.fromkeys(chosen[1:-1], (pytest.mark.exhaustive,))
-    parameters = [parameter(each, *marks.get(each, ())) for each in chosen]
-    return pytest.mark.parametrize("release", parameters, indirect=True)
+    """Like ``for_releases``, with the oldest and the newest of them as the sample."""
+    names = [each.name for each in releases() if condition(each)]
+    return for_releases(condition, sample=(names[0], names[-1]))
+
+
+def for_cases(argument, samples):
+    """A mark that runs a test for every release, with each key of ``samples`` as ``argument``.
+    The key's value names the releases for which CI runs that case."""
+    assert all(names and set(names) <= set(ALL) for names in samples.values())
+    parameters = [
+        parameter(each, case, is_sampled=each.name in names)
+        for each in releases()
+        for case, names in samples.items()
+    ]
+    return pytest.mark.parametrize(("release", argument), parameters, indirect=["release"])

@@ -16,15 +16,16 @@ import pytest
 from coord_client import Scheduler, ServiceView, connect
 from tests.support.cluster.processes import HOST
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import COMPAT, CURRENT, for_releases
+from tests.support.cluster.releases import (
+    COMPAT,
+    CURRENT,
+    for_releases,
+    for_upgrades,
+)
 from tests.support.polling import until
 from tests.system.compat.compare import assert_compatible
 
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.long,
-    for_releases(lambda release: release.name != "0.1.0"),
-]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 FILES = {
     "0.2.0": "agent_files",
     "0.3.0": "agent_files_0_3",
@@ -51,6 +52,7 @@ def files(release, tmp_path):
     return shutil.copytree(COMPAT / FILES[release.name], tmp_path / "agent")
 
 
+@for_releases(lambda release: release.name != "0.1.0")
 def test_every_key_is_accepted(released_source, files):
     """Both agents find the same tasks in a file that uses every key."""
     (files / "credentials").write_text("digest:agent:secret\n")
@@ -62,6 +64,7 @@ def test_every_key_is_accepted(released_source, files):
     assert_compatible(released, json.loads(CURRENT.output(*check)))
 
 
+@for_upgrades(lambda release: release.name != "0.1.0")
 async def test_current_agent_replaces_the_released_one(released_source, files, tmp_path):
     """Events, job variables and rendered lines are kept, and the cron history continues."""
     with Server(tmp_path / "data") as server:

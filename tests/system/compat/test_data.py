@@ -10,14 +10,20 @@ from coord.model.features import FEATURE_LEVEL
 from tests.support.cluster.commands import coord_output
 from tests.support.cluster.processes import initial_members
 from tests.support.cluster.released_servers import HOLD, Server
-from tests.support.cluster.releases import CURRENT, for_releases
+from tests.support.cluster.releases import (
+    ALL,
+    CURRENT,
+    NEWEST,
+    for_cases,
+    for_upgrades,
+)
 from tests.system.compat import contents, contents_0_6, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 
 
-@pytest.mark.parametrize("ending", ["stopped", "killed"])
+@for_cases("ending", {"stopped": [NEWEST], "killed": ALL})
 async def test_data_directory_opens(release, ending, tmp_path):
     """Znodes, stats, ACLs, history, sessions and accounts are unchanged, and writes succeed.
 
@@ -48,7 +54,7 @@ async def test_data_directory_opens(release, ending, tmp_path):
 
 
 @pytest.mark.needs("krb5kdc", "gssapi")
-@for_releases(lambda release: release.feature_level >= 3)
+@for_upgrades(lambda release: release.feature_level >= 3)
 async def test_kerberos_user_keeps_its_role(release, tmp_path):
     """The user has no password in the data of 0.3.0. Later, it has one and has opted in."""
     with (
@@ -60,7 +66,7 @@ async def test_kerberos_user_keeps_its_role(release, tmp_path):
         await contents_level_3.write_as_principal(server, realm)
 
 
-@pytest.mark.parametrize("kind", ["backup", "directory"])
+@for_cases("kind", {"backup": ALL, "directory": [NEWEST]})
 async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
     """A restore ends the sessions and changes nothing else in the tree or the accounts."""
     source = tmp_path / "source"
@@ -97,7 +103,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
 
 
-@for_releases(lambda release: (release.directory / "export.gz").exists())
+@for_upgrades(lambda release: (release.directory / "export.gz").exists())
 async def test_exported_file_is_imported(release, tmp_path):
     """Persistent znodes keep their values, ACLs, versions and times."""
     release.decompress("export.gz", tmp_path / "export")
@@ -131,7 +137,7 @@ async def test_exported_file_is_imported(release, tmp_path):
     assert_compatible(kept(expected["znodes"]), kept(imported))
 
 
-@for_releases(lambda release: (release.directory / "readable.json.gz").exists())
+@for_upgrades(lambda release: (release.directory / "readable.json.gz").exists())
 async def test_readable_export_is_loaded(release, tmp_path):
     """Values, ACLs, types and sequence counters arrive, and an excluded znode is not deleted."""
     file = release.directory / "readable.json.gz"

@@ -16,14 +16,21 @@ from coord.testing import Cluster
 from coord.testing.server import NodeSettings
 from coord_client import Lock, connect
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import COMPAT, CURRENT, for_releases
+from tests.support.cluster.releases import (
+    COMPAT,
+    CURRENT,
+    NEWEST,
+    OLDEST,
+    for_cases,
+    for_releases,
+)
 from tests.system.compat import contender
 
 pytestmark = pytest.mark.integration
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", ["released server", "current server"])
+@for_cases("version", {"released server": [OLDEST], "current server": [OLDEST, NEWEST]})
 async def test_clients_exclude_each_other(released_source, version, tmp_path):
     """Released clients also rejoin the queue after a handover has skipped them."""
     with Server(tmp_path / "data") as server:

@@ -14,11 +14,21 @@ from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
 from tests.support.cluster.commands import coord_output, run_coord
 from tests.support.cluster.released_servers import Server
-from tests.support.cluster.releases import CURRENT, for_releases, for_upgrades, releases, source_of
+from tests.support.cluster.releases import (
+    CURRENT,
+    NEWEST,
+    OLDEST,
+    for_cases,
+    for_releases,
+    releases,
+    source_of,
+)
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.long]
 LONG_NAME = "/" + "n" * 1_000
+BEFORE_LEVEL = [each.name for each in releases() if each.feature_level < FEATURE_LEVEL][-1]
+"""The newest release that must refuse today's data."""
 
 
 def reboot(server):
@@ -64,9 +74,8 @@ async def roll_back(server, release, source):
     await assert_written(server)
 
 
-@for_upgrades()
+@for_cases("end", {"stop": [OLDEST], "kill": [NEWEST], "reboot": ["0.2.0", BEFORE_LEVEL]})
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("end", [Server.stop, Server.kill, reboot])
 async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path):
     """After a crash, 0.2.0 replayed a lock waiter as a failed write, and lost the guarded one."""
     with Server(tmp_path / "data") as server:
@@ -74,7 +83,7 @@ async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path
         server.stop()
         server.serve(CURRENT)
         await write(server)
-        end(server)
+        {"stop": Server.stop, "kill": Server.kill, "reboot": reboot}[end](server)
         if release.feature_level < FEATURE_LEVEL:
             # The refused start marks the tree as in use, so a second one may have to rebuild it.
             server.launch(released_source)
@@ -83,8 +92,7 @@ async def test_rollback_after_an_upgrade(release, released_source, end, tmp_path
         await roll_back(server, release, released_source)
 
 
-@for_upgrades()
-@pytest.mark.parametrize("origin", ["founded", "restored", "imported"])
+@for_cases("origin", {"founded": [NEWEST], "restored": [OLDEST], "imported": [BEFORE_LEVEL]})
 async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_path):
     """A restored or imported directory has its level in the first snapshot, and not in the log."""
     with Server(tmp_path / "data") as server:
@@ -127,7 +135,7 @@ async def test_data_that_0_3_left_after_a_crash(
         await roll_back(server, release, released_source)
 
 
-@for_upgrades(lambda release: release.feature_level < FEATURE_LEVEL)
+@for_releases(lambda release: release.feature_level < FEATURE_LEVEL, sample=[BEFORE_LEVEL])
 async def test_rollback_of_followers(release, released_source, tmp_path):
     """One server cannot replay its log without a leader. The others refuse it, and ``coord status``
     says why. A majority of old servers can, and stops at the barrier."""

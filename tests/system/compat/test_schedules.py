@@ -16,11 +16,7 @@ from tests.support.polling import HANG_AFTER_S, wait_until
 
 RELEASES = ("0.4.0", "0.5.0")
 """The last releases that keep a job's history in one znode."""
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.long,
-    for_releases(lambda release: release.name in RELEASES),
-]
+pytestmark = [pytest.mark.integration, pytest.mark.long]
 KEEP = 1_000
 FUNCTION = """
 import os, sys
@@ -110,6 +106,7 @@ def succeeded_on(*hosts):
     return lambda run: run.status == "succeeded" and run.host in hosts
 
 
+@for_releases(lambda release: release.name in RELEASES, sample=["0.5.0"])
 def test_upgrade_and_rollback(job):
     """No run starts twice or goes unrecorded, and no stored entry is lost or changed."""
     with job.host("old"):
@@ -136,6 +133,7 @@ def test_upgrade_and_rollback(job):
     assert "lost" not in {run["status"] for run in runs}
 
 
+@for_releases(lambda release: release.name in RELEASES, sample=["0.5.0"])
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")])
 def test_an_active_run_blocks_the_other_version(job, first, second):
     """The second host has joined once it has stored its way of writing the schedule."""
@@ -157,6 +155,7 @@ def test_an_active_run_blocks_the_other_version(job, first, second):
         job.wait_more(1, succeeded_on(first))
 
 
+@for_releases(lambda release: release.name in RELEASES, sample=["0.4.0"])
 def test_a_request_needs_a_new_host(job):
     """A released host ignores it, and goes on after another has answered one."""
     with job.host("old", "@yearly"):

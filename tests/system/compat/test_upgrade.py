@@ -13,7 +13,15 @@ from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
 from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
-from tests.support.cluster.releases import COMPAT, CURRENT, for_upgrades
+from tests.support.cluster.releases import (
+    ALL,
+    COMPAT,
+    CURRENT,
+    NEWEST,
+    OLDEST,
+    for_cases,
+    for_upgrades,
+)
 from tests.system.compat import contents, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
@@ -62,7 +70,9 @@ async def _running_program(name, source, hosts):
         await process.communicate()
 
 
-@pytest.mark.parametrize("released", ["client", "server", "program only"])
+@for_cases(
+    "released", {"client": [OLDEST, NEWEST], "server": [OLDEST, NEWEST], "program only": ALL}
+)
 async def test_released_program_runs(release, released_source, released, tmp_path):
     """The applications and a released example run whichever side is upgraded first."""
     client = released_source if released == "client" else CURRENT
