@@ -185,6 +185,7 @@ def test_default_settings(addresses, load, size, zookeeper_error, coord_error):
     _check(addresses, load, size, zookeeper_error, coord_error)
 
 
+@pytest.mark.exhaustive
 def test_raised_request_limit(tmp_path):
     """Values up to 16 MiB, and a multi larger than one log entry."""
     raised = {"request_bytes_max": 17 * limits.MIB}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import signal
 import time
@@ -9,6 +10,7 @@ import time
 import pytest
 
 from coord.app.application import STOP_WITHIN_S
+from tests.support.sampling import sampled
 from tests.system.disk_errors.cluster import FaultyCluster
 from tests.system.disk_errors.faults import LOG, TREE
 
@@ -23,11 +25,17 @@ STORAGE = 74
 
 log = logging.getLogger(__name__)
 
-both_writers = pytest.mark.parametrize("is_direct", [True, False], ids=["direct", "thread"])
+WRITERS = {True: "direct", False: "thread"}
 
 
-@both_writers
-@pytest.mark.parametrize("mode", ["eio-sync", "enospc", "short"])
+@pytest.mark.parametrize(
+    ("mode", "is_direct"),
+    sampled(
+        itertools.product(["eio-sync", "enospc", "short"], WRITERS),
+        [("eio-sync", True), ("enospc", True), ("short", True), ("eio-sync", False)],
+    ),
+    ids=WRITERS.get,
+)
 async def test_a_failed_commit_of_the_log_ends_the_process(
     cluster: FaultyCluster, mode: str
 ) -> None:
@@ -49,7 +57,7 @@ async def _fail(cluster: FaultyCluster, struck: int, mode: str) -> None:
     await cluster.wait_for_writes(20)
 
 
-@both_writers
+@pytest.mark.parametrize("is_direct", list(WRITERS), ids=WRITERS.get)
 async def test_a_leader_whose_disk_is_stuck_is_succeeded(cluster: FaultyCluster) -> None:
     """Another leader acknowledges writes; the stuck node follows when its disk lets go, and has
     lost nothing. That three seconds are enough is shown in virtual time, to which no busy machine
@@ -88,7 +96,7 @@ async def test_sigterm_stops_a_server_whose_disk_is_stuck(cluster: FaultyCluster
     await cluster.audit()
 
 
-@both_writers
+@pytest.mark.parametrize("is_direct", sampled(WRITERS, [True]), ids=WRITERS.get)
 async def test_a_slow_disk_slows_and_breaks_nothing(cluster: FaultyCluster) -> None:
     """With a tenth of a second for each sync, writes go on. The leader stays if the slow disk is a
     follower's, and hands over if it is its own."""
