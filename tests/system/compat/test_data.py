@@ -7,7 +7,6 @@ import json
 import pytest
 
 from coord.model.features import FEATURE_LEVEL
-from tests.support.cluster.commands import coord_output
 from tests.support.cluster.processes import initial_members
 from tests.support.cluster.released_servers import HOLD, Server
 from tests.support.cluster.releases import (
@@ -50,7 +49,9 @@ async def test_data_directory_opens(release, ending, tmp_path):
         if "job" in expected:
             await contents_0_6.check_job(server, expected["job"])
         server.stop()
-        await coord_output("repair", "--check", "--dir", server.directory, "--hosts", server.client)
+        CURRENT.output(
+            "-m", "coord", "repair", "--check", "--dir", server.directory, "--hosts", server.client
+        )
 
 
 @pytest.mark.needs("krb5kdc", "gssapi")
@@ -85,7 +86,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
         # Isolated, because the peer addresses in the recorded data are not this test's to dial.
         # The floor lets this host's clock be behind the clock that recorded the data.
         options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
-        await coord_output("restore", source, *options)
+        CURRENT.output("-m", "coord", "restore", source, *options)
         server.serve(CURRENT)
         after = await contents.read_znodes(server)
         assert_compatible(before, after)
@@ -117,7 +118,7 @@ async def test_exported_file_is_imported(release, tmp_path):
             "--initial",
             initial_members([server]),
         )
-        await coord_output("import", "file", tmp_path / "export", *options)
+        CURRENT.output("-m", "coord", "import", "file", tmp_path / "export", *options)
         server.serve(CURRENT)
         imported = await contents.read_znodes(server)
         for root in expected["roots"]:
@@ -146,7 +147,7 @@ async def test_readable_export_is_loaded(release, tmp_path):
         async with server.superuser() as client:
             await client.create("/readable/excluded", make_parents=True)
         words = ("revert", "/readable", "--from", file, "--recursive", "--delete", "--yes")
-        await coord_output(*words, environment=server.command_environment)
+        CURRENT.output("-m", "coord", *words, environment=server.command_environment)
         loaded = await contents.read_znodes(server)
         exported = json.loads(contents_0_6.export_readable(server, CURRENT))
     assert_compatible(release.read(file.name), exported)

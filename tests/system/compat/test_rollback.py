@@ -12,7 +12,7 @@ from coord.model.features import FEATURE_LEVEL
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log
 from coord_client import Lock, connect
-from tests.support.cluster.commands import coord_output, run_coord
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.released_servers import Server
 from tests.support.cluster.releases import (
     CURRENT,
@@ -99,12 +99,12 @@ async def test_rollback_of_a_new_cluster(release, released_source, origin, tmp_p
         if origin == "restored":
             releases()[-1].decompress("backup.gz", tmp_path / "file")
             options = ("--dir", server.directory, "--isolated", "--revision-floor", 2**32)
-            await coord_output("restore", tmp_path / "file", *options)
+            CURRENT.output("-m", "coord", "restore", tmp_path / "file", *options)
         elif origin == "imported":
             releases()[-1].decompress("export.gz", tmp_path / "file")
             initial = f"1={server.peer}/{server.client}"
             options = ("--dir", server.directory, "--id", 1, "--initial", initial)
-            await coord_output("import", "file", tmp_path / "file", *options)
+            CURRENT.output("-m", "coord", "import", "file", tmp_path / "file", *options)
         server.serve(CURRENT)
         await write(server)
         reboot(server)
