@@ -10,6 +10,9 @@ import time
 import pytest
 
 from coord.app.application import STOP_WITHIN_S
+from coord.store.tables.write_behind import EARLY_FLUSH_BYTES
+from coord_client import connect
+from tests.support.cluster.busy import PATIENCE_S
 from tests.support.sampling import sampled
 from tests.system.disk_errors.cluster import FaultyCluster
 from tests.system.disk_errors.faults import LOG, TREE
@@ -120,6 +123,11 @@ async def test_a_leader_that_cannot_write_its_tree_hands_over(cluster: FaultyClu
     and goes on when the disk does."""
     leader = await cluster.leader()
     cluster.switches[leader].on("eio-write", TREE)
+    # Small writes alone would stay in memory for a minute before the tree is written.
+    follower = cluster.nodes[leader % 3 + 1]
+    async with connect(follower.client, request_timeout_s=PATIENCE_S) as client:
+        for number in range(12):
+            await client.create(f"/large-{number}", bytes(EARLY_FLUSH_BYTES // 4))
     await cluster.leader(other_than=leader)
     await cluster.wait_for_writes(20)
     cluster.switches[leader].off()
