@@ -33,10 +33,10 @@ atexit.register(_claims.close)
 def free_port(offsets: Sequence[int] = (0,)) -> int:
     """Return a port such that ``port + offset`` is free for each of ``offsets``.
 
-    The ports are below the kernel's ephemeral range, and file locks keep other test processes
-    from choosing them, so they stay free while a server restarts.
+    The ports are below the kernel's ephemeral range, and file locks keep the user's other test
+    processes from choosing them, so they stay free while a server restarts.
     """
-    locks = Path(tempfile.gettempdir()) / "coord-test-ports"
+    locks = Path(tempfile.gettempdir()) / f"coord-test-ports-{os.getuid()}"
     locks.mkdir(exist_ok=True)
     for _ in _PORT_RANGE:
         first = _PORT_RANGE[(os.getpid() * 41 + next(_ports)) % len(_PORT_RANGE)]
