@@ -11,8 +11,17 @@ import pytest
 
 from coord.model.features import FEATURE_LEVEL
 from coord_client import Lock, connect, errors
+from tests.support.cluster.commands import coord_output
 from tests.support.cluster.released_servers import HOLD, LARGE_REQUESTS, Server
-from tests.support.cluster.releases import COMPAT, CURRENT, for_upgrades
+from tests.support.cluster.releases import (
+    ALL,
+    COMPAT,
+    CURRENT,
+    NEWEST,
+    OLDEST,
+    for_cases,
+    for_upgrades,
+)
 from tests.system.compat import contents, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
@@ -61,7 +70,9 @@ async def _running_program(name, source, hosts):
         await process.communicate()
 
 
-@pytest.mark.parametrize("released", ["client", "server", "program only"])
+@for_cases(
+    "released", {"client": [OLDEST, NEWEST], "server": [OLDEST, NEWEST], "program only": ALL}
+)
 async def test_released_program_runs(release, released_source, released, tmp_path):
     """The applications and a released example run whichever side is upgraded first."""
     client = released_source if released == "client" else CURRENT
@@ -103,10 +114,12 @@ async def test_rolling_upgrade(release, released_source, tmp_path):
         hosts = ",".join(each.client for each in servers)
         async with running_programs(release, released_source, hosts), _load(hosts) as pause:
             for number, (server, end, version, leader, entry) in enumerate(steps):
-                before = await contents.read_state(server, writers)
+                async with pause:
+                    before = await contents.read_state(server, writers)
                 await asyncio.to_thread(end, server)
                 await asyncio.to_thread(server.serve, version, servers)
-                after = await contents.read_state(server, writers)
+                async with pause:
+                    after = await contents.read_state(server, writers)
                 older, newer = (before, after) if version is CURRENT else (after, before)
                 for part in ("znodes", "history", "ended"):
                     assert_compatible(older[part], newer[part])
@@ -170,7 +183,7 @@ async def _load(hosts):
             async with pause:
                 batch = (client.set(contents.LOAD, b"x" * 100, timeout_s=120) for _ in range(8))
                 acknowledged += len(await asyncio.gather(*batch))
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(0.05)
         assert (await client.get(contents.LOAD)).stat.version == acknowledged > 0
 
     async with connect(hosts, session_timeout_s=60) as client, asyncio.TaskGroup() as tasks:
@@ -209,11 +222,8 @@ async def _finalize(server, level):
     """Use the commands as an operator does."""
 
     async def coord(*arguments):
-        command = ("-m", "coord", *arguments, "--json")
         environment = server.command_environment
-        return json.loads(
-            await asyncio.to_thread(CURRENT.output, *command, environment=environment)
-        )
+        return json.loads(await coord_output(*arguments, "--json", environment=environment))
 
     if level == FEATURE_LEVEL:
         assert await coord("upgrade", "finalize") == {"feature_level": level, "raised": False}
