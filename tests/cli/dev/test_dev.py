@@ -19,6 +19,7 @@ from urllib.request import urlopen
 import pytest
 
 from coord.cli.common import exits
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.descendants import dev_port, is_running, pidfd_open
 
 pytestmark = [
@@ -73,7 +74,11 @@ class Dev:
         return found
 
     def run(self, *argv: str) -> subprocess.CompletedProcess[str]:
-        """Run another command against these nodes."""
+        """Run another command against these nodes, in the test's process."""
+        return run_coord(*argv, environment={"COORD_HOSTS": self.hosts})
+
+    def run_process(self, *argv: str) -> subprocess.CompletedProcess[str]:
+        """Run a command in a process of its own, and so no sooner than a script could."""
         return subprocess.run(
             [*COORD, *argv],
             capture_output=True,
@@ -260,21 +265,23 @@ def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
         session = json.loads(history[0])["session"]
         assert "was closed by its client" in dev.run("why-session", str(session)).stdout
         assert dev.run("sync").returncode == 0
-        assert json.loads(dev.run("digest", "--json").stdout)["agree"]
+        assert json.loads(dev.run_process("digest", "--json").stdout)["agree"]
         assert "verified" in dev.run("snapshot").stdout
-        assert "survives 1 further failure" in dev.run("member", "list").stdout
-        assert "after: 2 voters" in dev.run("member", "remove", "3", "--dry-run").stderr
+        assert "survives 1 further failure" in dev.run_process("member", "list").stdout
+        assert "after: 2 voters" in dev.run_process("member", "remove", "3", "--dry-run").stderr
         leader = json.loads(dev.run("status", "--json").stdout)["leader"]
-        moved = dev.run("member", "transfer", "2" if leader == 1 else "1")
+        moved = dev.run_process("member", "transfer", "2" if leader == 1 else "1")
         assert moved.returncode == 0, moved.stderr
-        removed = dev.run("member", "remove", "3", "--json")
+        removed = dev.run_process("member", "remove", "3", "--json")
         assert json.loads(removed.stdout)["after"]["voters"] == 2, removed.stderr
-        assert "2 voters, majority 2" in dev.run("member", "list").stdout
-        refused = dev.run("member", "transfer", "9")
+        assert "2 voters, majority 2" in dev.run_process("member", "list").stdout
+        refused = dev.run_process("member", "transfer", "9")
         assert refused.returncode == exits.USAGE
         assert "the members are 1 and 2" in refused.stderr
         assert dev.run("get", "/nothing").returncode == exits.NO_NODE
-        loaded = dev.run("bench", "mixed", "--seconds", "0.2", "--connections", "3", "--json")
+        loaded = dev.run_process(
+            "bench", "mixed", "--seconds", "0.2", "--connections", "3", "--json"
+        )
         assert json.loads(loaded.stdout)["ops"] > 0, loaded.stderr
         assert "coord-bench" not in dev.run("ls", "/").stdout
         loading = dev.spawn("bench", "create", "--seconds", "3600", "--json")

@@ -21,6 +21,7 @@ from coord.cli.pod.kubernetes import ApiError, Kubernetes
 from coord.cli.pod.plan import Probe
 from coord.model.errors import ForeignDataError, StorageError
 from coord_client.tls import tls_context
+from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import free_port
 from tests.support.polling import wait_until
 from tests.support.store.store_fixtures import DirectoryMachine
@@ -123,7 +124,8 @@ class Pods:
 
 @pytest.fixture
 def pods(tmp_path):
-    coord("certs", "init", "--dir", tmp_path / "certs", f"--server=1,2,3={HOST}", "--client=app")
+    holders = f"--server=1,2,3={HOST}", "--client=app"
+    run_coord("certs", "init", "--dir", tmp_path / "certs", *holders).check_returncode()
     with ThreadingHTTPServer((HOST, free_port()), Api) as api:
         made = Pods(tmp_path, api)
         (made.certs / "token").write_text("token")
