@@ -91,7 +91,7 @@ def _all_gone(process, timeout_s=0):
 )
 def test_detached_processes_are_killed(start, victims, number, code):
     """If coord survives, they are gone before it returns."""
-    process = start(DETACHING)
+    process = start(DETACHING, prefix=["env", "--default-signal=HUP"])  # Undoes a nohup of pytest.
     os.kill(_await_detached(process)[victims], number)
 
     assert process.wait() == code
