@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -118,8 +119,8 @@ class Tab:
 OpenTab = Callable[..., Tab]
 
 
-@pytest.fixture
-def new_tab(chromium: Browser, cluster: PageCluster) -> Iterator[OpenTab]:
+@contextmanager
+def _tabs(chromium: Browser, cluster: PageCluster) -> Iterator[OpenTab]:
     """Makes tabs. At the end none has complained, and none has asked anybody else.
 
     ``errors_allowed``: the test breaks something, which the browser logs.
@@ -137,6 +138,20 @@ def new_tab(chromium: Browser, cluster: PageCluster) -> Iterator[OpenTab]:
         tab.context.close()
         assert not tab.foreign()
         assert errors_allowed or not tab.errors
+
+
+@pytest.fixture
+def new_tab(chromium: Browser, cluster: PageCluster) -> Iterator[OpenTab]:
+    """Makes tabs for one test."""
+    with _tabs(chromium, cluster) as make:
+        yield make
+
+
+@pytest.fixture(scope="module")
+def shared_tab(chromium: Browser, cluster: PageCluster) -> Iterator[Tab]:
+    """One tab for tests that leave it as it was. Loading the page takes over a second."""
+    with _tabs(chromium, cluster) as make:
+        yield make()
 
 
 @pytest.fixture

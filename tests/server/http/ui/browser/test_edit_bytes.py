@@ -36,18 +36,16 @@ class Editor:
     def __init__(self, tab, client, path):
         client.create(path)
         self.client, self.path = client, path
-        self.url = tab.cluster.url(1, f"v1/nodes{path}")
         self.page = tab.open(f"#/tree{path}")
         sign_in(self.page)
         self.dialog = self.page.get_by_role("dialog")
         self.area = self.dialog.get_by_role("textbox", name="Value")
 
     def open(self, value):
-        self.client.set(self.path, value)
-        # A linearizable read makes the server of the page catch up with the write.
-        assert self.page.request.get(self.url).ok
-        self.page.reload()
-        self.page.get_by_role("button", name="Edit", exact=True).click()
+        stat = self.client.set(self.path, value)
+        self.page.get_by_text(f"version {stat.version}", exact=True).wait_for()
+        # A live update could replace the button in the middle of a click.
+        self.page.get_by_role("button", name="Edit", exact=True).press("Enter")
 
     def button(self, name):
         return self.dialog.get_by_role("button", name=name, exact=True)

@@ -12,13 +12,13 @@ import pytest
 if TYPE_CHECKING:
     from playwright.sync_api import Page
 
-    from tests.server.http.ui.browser.conftest import OpenTab
+    from tests.server.http.ui.browser.conftest import Tab
 
 
-@pytest.fixture
-def page(new_tab: OpenTab) -> Page:
+@pytest.fixture(scope="module")
+def page(shared_tab: Tab) -> Page:
     """Somewhere to run."""
-    return new_tab().open()
+    return shared_tab.open()
 
 
 def run(page: Page, module: str, body: str, argument: Any = None) -> Any:
