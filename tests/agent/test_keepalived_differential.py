@@ -158,6 +158,7 @@ class Pair:
 
     def __init__(self, directory, stack, config):
         directory.mkdir()
+        self.name = directory.name
         self.network = Network(directory, stack)
         self.hosts = dict(zip("ab", self.network.hosts, strict=True))
         self.addresses = [it for it in ("192.0.2.100", "192.0.2.101") if it in config]
@@ -250,7 +251,7 @@ async def _take_step(pair, action, name, expected, *, is_quiet):
     """If no address should move, watch until one would have."""
 
     def describe():
-        return f"{type(pair).__name__} after {action} {name}: {pair.observe()}, not {expected}"
+        return f"{pair.name} after {action} {name}: {pair.observe()}, not {expected}"
 
     roles = pair.hosts[name].directory / "roles"
     before = roles.read_text()
@@ -264,33 +265,38 @@ async def _take_step(pair, action, name, expected, *, is_quiet):
         assert pair.observe() == expected, describe()
 
 
+async def _compare(pairs, steps):
+    expected, previous = {"a": ([], ""), "b": ([], "")}, ""
+    started = set()
+    for action, name, masters in steps:
+        started.add(name)
+        for each in started:
+            expected[each] = (pairs[0].addresses, "MASTER") if each in masters else ([], "BACKUP")
+        async with asyncio.TaskGroup() as tasks:
+            for pair in pairs:
+                step = _take_step(pair, action, name, expected, is_quiet=masters == previous)
+                tasks.create_task(step)
+        assert [pair.observe() for pair in pairs] == [expected] * 2, (pairs[1].name, action, name)
+        previous = masters
+
+
 @pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("config", "steps"), PAIRS.values(), ids=PAIRS)
-async def test_the_agent_does_what_keepalived_does(tmp_path, config, steps):
+async def test_the_agent_does_what_keepalived_does(tmp_path_factory):
     """The steps name the masters, so that the two cannot agree by doing nothing."""
     if not can_create_namespaces():
         pytest.skip("needs root: creates network namespaces")
     with contextlib.ExitStack() as stack:
-        original = Pair(tmp_path / "keepalived", stack, config)
-        original.network.kill_server()
-        pairs = original, TranslatedPair(tmp_path / "agent", stack, config)
-        expected, previous = {"a": ([], ""), "b": ([], "")}, ""
-        started = set()
-        for action, name, masters in steps:
-            started.add(name)
-            for each in started:
-                expected[each] = (
-                    (original.addresses, "MASTER") if each in masters else ([], "BACKUP")
-                )
-            async with asyncio.TaskGroup() as tasks:
-                for pair in pairs:
-                    step = _take_step(pair, action, name, expected, is_quiet=masters == previous)
-                    tasks.create_task(step)
-            assert [pair.observe() for pair in pairs] == [expected] * 2, (action, name)
-            previous = masters
+        pairs, directory = {}, tmp_path_factory.mktemp("pairs")
+        for kind, (config, _) in PAIRS.items():
+            original = Pair(directory / f"keepalived-{kind}", stack, config)
+            original.network.kill_server()
+            pairs[kind] = original, TranslatedPair(directory / f"agent-{kind}", stack, config)
+        async with asyncio.TaskGroup() as tasks:  # Most of their time is spent waiting.
+            for kind, (_, steps) in PAIRS.items():
+                tasks.create_task(_compare(pairs[kind], steps))
 
 
 async def _wait_only_master(pair, master, hosts="ab"):
