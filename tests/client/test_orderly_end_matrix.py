@@ -201,10 +201,28 @@ async def check_all(hosts, tmp_path, check, cells):
     assert not failures, "\n".join(f"{cell}: {error}" for cell, error in failures.items())
 
 
+def sample(way):
+    """The cells that CI runs: the special ones, and this way's share of the cross product.
+
+    Together the shares have each ending with each recipe and with each way.
+    """
+    complete = [each for each in CELLS if set(ALL) <= set(CELLS[each])]
+    share = ALL[complete.index(way) :: len(complete)] if way in complete else []
+    chosen = {*SOME, *UNAIDED, ("partitioner", "handover"), *share}
+    return [cell for cell in CELLS[way] if cell in chosen]
+
+
 @pytest.mark.parametrize("way", CELLS)
 async def test_work_ends_before_its_hold(hosts, tmp_path, way):
     """A successor used to start while the old process's thread was still working."""
-    await check_all(hosts, tmp_path, check_cell, [(way, *cell) for cell in CELLS[way]])
+    await check_all(hosts, tmp_path, check_cell, [(way, *cell) for cell in sample(way)])
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("way", [way for way in CELLS if sample(way) != CELLS[way]])
+async def test_work_ends_before_its_hold_in_the_other_cells(hosts, tmp_path, way):
+    cells = [(way, *cell) for cell in CELLS[way] if cell not in sample(way)]
+    await check_all(hosts, tmp_path, check_cell, cells)
 
 
 async def test_a_hold_hangs_no_program(hosts, tmp_path):
