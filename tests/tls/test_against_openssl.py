@@ -113,7 +113,9 @@ async def compare(pki, seed):
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(20), pytest.param(range(20, 200), marks=pytest.mark.long)], ids=["few", "many"]
+    "seeds",
+    [range(20), pytest.param(range(20, 200), marks=[pytest.mark.long, pytest.mark.exhaustive])],
+    ids=["few", "many"],
 )
 async def test_random_chains_and_trust_files(tmp_path, seeds):
     """Lists that were in ca.crt, or spelled their issuer differently, had no effect."""
