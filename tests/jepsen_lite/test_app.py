@@ -99,7 +99,7 @@ def test_the_guide_quotes_the_examples(start, name):
         ("cd . && python service.py web-$JEPSEN_LITE_COPY", "app-term,app-pause,kill:leader"),
         ("python sql_leader.py", "app-pause"),
         ("python kazoo_leader.py", "app-partition,app-pause"),
-        (JOB, "app-term,app-pause"),
+        pytest.param(JOB, "app-term,app-pause", marks=pytest.mark.exhaustive),
     ],
 )
 def test_a_correct_service_has_its_stale_write_refused(run, command, faults):
@@ -112,7 +112,9 @@ def test_a_correct_service_has_its_stale_write_refused(run, command, faults):
     ("command", "guard", "instead"),
     [
         ("python service.py web-$JEPSEN_LITE_COPY", "txn.add(leadership.guard())", "pass"),
-        ("python sql_leader.py", " WHERE token <= :token", ""),
+        pytest.param(
+            "python sql_leader.py", " WHERE token <= :token", "", marks=pytest.mark.exhaustive
+        ),
         ("python kazoo_leader.py", "txn.check(node, -1)", "txn.check('/', -1)"),
         (JOB, '"guard $COORD_GUARD $COORD_TOKEN"', ""),
     ],

@@ -22,11 +22,14 @@ from jepsen_lite.verdict import Verdict
 from jepsen_lite.workloads import WORKLOADS
 from jepsen_lite.workloads.recipes import RecipeWorkload
 from tests.support.recipe_bugs import BUGS
+from tests.support.sampling import sampled
 
 pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
 
 BRIEF = {"workers": 4, "time_s": 2.0}
 """With so few workers no client crashes, so the run does not wait for a session to expire."""
+HEALTHY = [name for name in WORKLOADS if name != "session"]
+VALID_IN_OTHER_TESTS = {"counter", "membership", "register", "set"}
 
 
 def go(out: Path, workload: str, *faults: str, **more: Any) -> Result:
@@ -40,7 +43,7 @@ def why(result: Result) -> str:
     return json.dumps([judgement.to_json() for judgement in result.judgements])
 
 
-@pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "session"])
+@pytest.mark.parametrize("workload", sampled(HEALTHY, set(HEALTHY) - VALID_IN_OTHER_TESTS))
 def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path) -> None:
     """Before any fault: most bugs of an interface need none. Every judge has something to say."""
     more = BRIEF if issubclass(WORKLOADS[workload], RecipeWorkload) else {}
@@ -108,7 +111,7 @@ def test_a_planted_bug_is_found(tmp_path: Path) -> None:
     assert result.to_json()["explanation"].endswith("answered by server n1.")
 
 
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", sampled(BUGS, ["extra-permit", "ack-keeps-item"]))
 def test_a_bug_in_a_recipe_is_found(name: str, tmp_path: Path) -> None:
     """The servers are sound, so only the recipe's own checker can see it."""
     bug = BUGS[name]
