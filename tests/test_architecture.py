@@ -25,8 +25,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 pytestmark = [
-    pytest.mark.xdist_group("architecture"),  # one worker parses the sources, once
-    pytest.mark.timeout(300),  # of whichever comes first, and does that
+    pytest.mark.slow,
+    pytest.mark.timeout(300),  # The first test parses all sources.
 ]
 
 ROOT: Final = Path(__file__).resolve().parents[1]

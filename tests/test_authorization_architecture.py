@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[1] / "coord"
 DECIDING = {"model/acl.py", "model/authorization.py"}
 RESERVED = {

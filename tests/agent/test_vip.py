@@ -89,7 +89,7 @@ def test_only_announcements_are_taken_for_a_successor():
 
 def namespaces(test):
     """Mark a test that uses the ``network`` fixture."""
-    return pytest.mark.long(pytest.mark.integration(pytest.mark.needs("ip")(test)))
+    return pytest.mark.integration(pytest.mark.needs("ip")(test))
 
 
 @pytest.fixture(scope="module")

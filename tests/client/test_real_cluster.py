@@ -85,6 +85,7 @@ class Program:
 
 @pytest.mark.long
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_three_copies_elect_one_leader_that_survives_the_nodes(real: Cluster) -> None:
     """Node kills, the Raft leader's included, lose no leadership; ``kill -9`` of the leading copy
     hands over when its session ends."""

@@ -54,10 +54,12 @@ def walkthroughs():
         text = page.read_text(encoding="utf-8")
         if FILE_NAME.search(text):
             marks = (
-                [pytest.mark.long, pytest.mark.needs("uwsgi_python3", "curl")]
+                [pytest.mark.needs("uwsgi_python3", "curl")]
                 if "$ uwsgi" in text
                 else []
             )
+            if page.name == "first-service.md":
+                marks.append(pytest.mark.smoke)
             yield pytest.param(BLOCK.findall(text), id=page.name, marks=marks)
 
 

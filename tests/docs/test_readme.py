@@ -101,6 +101,7 @@ def start(tmp_path):
         process.wait()
 
 
+@pytest.mark.smoke
 def test_the_commands_work_after_make_run(start, tmp_path):
     """``coord render`` lacked its extra, and ``coord revert`` named times before the start."""
     port, web_port = dev_port(3), free_port()

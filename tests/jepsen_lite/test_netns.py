@@ -20,7 +20,7 @@ from jepsen_lite.clusters.netns import CLIENT_PORT, PEER_PORT
 from jepsen_lite.clusters.network_state import CLIENTS, CUT, Conditions
 from jepsen_lite.clusters.packet_filter import PacketFilter
 
-pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("jepsen-netns")]
+pytestmark = pytest.mark.integration
 
 WITHIN_S = 30.0
 SERVER = f"""

@@ -61,6 +61,7 @@ def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
     """Faults are in the history with their proof, nodes come back, data agree."""
     result = go(tmp_path, "register", "kill:leader", nodes=3, time_s=6.0)

@@ -114,7 +114,7 @@ async def compare(pki, seed):
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(20), pytest.param(range(20, 200), marks=[pytest.mark.long, pytest.mark.exhaustive])],
+    [range(20), pytest.param(range(20, 200), marks=pytest.mark.exhaustive)],
     ids=["few", "many"],
 )
 async def test_random_chains_and_trust_files(tmp_path, seeds):

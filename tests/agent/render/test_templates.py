@@ -435,6 +435,7 @@ async def _ask(port):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("tool", needs("haproxy", "nginx"))
+@pytest.mark.smoke
 async def test_traffic_follows_the_instances(tool, client, tmp_path):
     """From none, through weights, a drain and a failed check, to the backup."""
     port = free_port()

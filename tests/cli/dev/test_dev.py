@@ -24,7 +24,6 @@ from tests.support.cluster.descendants import dev_port, is_running, pidfd_open
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.xdist_group("dev"),
     pytest.mark.timeout(120),
     pytest.mark.skipif(sys.platform != "linux", reason="reads /proc and pidfds"),
 ]

@@ -24,7 +24,7 @@ from tests.system.behaviour.clients import (
 )
 from tests.system.behaviour.wires import PERSISTENT, RECURSIVE, WIRES, Answer, Event
 
-pytestmark = [pytest.mark.integration, pytest.mark.xdist_group("behaviour-cluster")]
+pytestmark = pytest.mark.integration
 
 EPHEMERAL = int(CreateMode.EPHEMERAL)
 SEQUENTIAL = int(CreateMode.PERSISTENT_SEQUENTIAL)

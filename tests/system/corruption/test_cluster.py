@@ -23,7 +23,6 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.timeout(900),
-    pytest.mark.xdist_group("corruption-cluster"),
 ]
 
 STORAGE = 74

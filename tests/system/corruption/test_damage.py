@@ -13,7 +13,7 @@ from tests.system.corruption.scratch import scratch_directory
 from tests.system.corruption.specimen import make_specimen
 from tests.system.corruption.trial import ENDING_WORKER, UNCHECKED_WORKER, WORKER, Outcome, Trials
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("corruption")]
+pytestmark = [pytest.mark.timeout(600)]
 
 TRIALS = 51
 """Three of each kind, node down and up. ``make damage`` runs a thousand and more."""

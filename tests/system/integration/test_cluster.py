@@ -38,6 +38,7 @@ async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: Ma
 
 
 @pytest.mark.long
+@pytest.mark.smoke
 async def test_a_killed_leader_is_succeeded_and_comes_back(make_cluster: MakeCluster) -> None:
     """What was acknowledged is there; the killed node catches up and holds the same state."""
     cluster = make_cluster(3)

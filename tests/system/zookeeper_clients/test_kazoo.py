@@ -88,6 +88,7 @@ class Events:
         return self._told.empty()
 
 
+@pytest.mark.smoke
 def test_a_node_is_created_read_changed_listed_and_deleted(zk: Any) -> None:
     """CRUD, with the versions of each step and the errors of each wrong step."""
     assert zk.create("/a", b"one") == "/a"
@@ -387,6 +388,7 @@ def test_a_wrong_password_does_not_open_a_session(lab: Lab, zk: Any) -> None:
 RECIPE_THREADS: Final = 4
 
 
+@pytest.mark.smoke
 def test_a_lock_has_one_holder(connect: Connect) -> None:
     """Several clients, one lock: never two inside."""
     inside = 0

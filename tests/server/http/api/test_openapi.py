@@ -36,6 +36,8 @@ from coord.server.http.common.params import SESSION, handle_of
 from tests.support.node.single import Single
 from tests.support.sampling import sampled
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES: Final = int(os.environ.get("COORD_HTTP_API_EXAMPLES", "2"))
 ENDLESS: Final = "/v1/watch/{path}"
 

@@ -26,7 +26,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.path.parent == Path(__file__).parent:
             item.add_marker(pytest.mark.integration)
-            item.add_marker(pytest.mark.long)
             item.add_marker(pytest.mark.needs("playwright", "chromium"))
             item.add_marker(pytest.mark.xdist_group("page"))
             item.add_marker(pytest.mark.timeout(300))
