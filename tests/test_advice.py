@@ -93,6 +93,7 @@ def _findings(check, *patterns):
     ]
 
 
+@pytest.mark.slow
 def test_messages_use_the_shared_wording():
     """After a file-level restore, each server said to empty its directory."""
     assert not _findings(unsafe_in_code, "coord/**/*.py", "deploy/helm/**/*.py")

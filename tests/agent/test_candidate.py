@@ -149,6 +149,7 @@ async def test_a_candidate_without_priorities_shares_the_election(join, coord_cl
         assert (await elected).is_held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sessions_end", [False, True])
 async def test_a_kept_resource_does_not_move_after_an_outage(
     join, coord_cluster, monkeypatch, sessions_end
@@ -239,6 +240,7 @@ async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch)
     assert not high.starts
 
 
+@pytest.mark.slow
 async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, monkeypatch):
     """It reaches the cluster, but its stop takes longer than the time to confirm one."""
     monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
@@ -258,6 +260,7 @@ async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, 
     await _until_listed(new.client, lambda names: not any("stopping" in n for n in names))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [0, 1])
 async def test_a_takeover_is_finished_after_fencing(join, coord_cluster, tmp_path, status):
     """While the command runs, the old leader confirms its stop and a handover is requested."""

@@ -30,6 +30,7 @@ MINUTELY = Schedule.parse("* * * * *")
 EVERY_SECOND = Schedule.parse("* * * * * *")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "start", "expected"),
     [
@@ -145,6 +146,7 @@ async def _runs(cluster):
         return (await read_history(client, "/job")).runs
 
 
+@pytest.mark.slow
 async def test_each_run_starts_once(coord_cluster, tmp_path):
     """Hosts with different clocks share the runs, also through a failover."""
     log = tmp_path / "log"
@@ -177,6 +179,7 @@ async def test_a_clock_far_ahead_claims_nothing(coord_cluster):
     assert events[1].fields["next"] == next(yearly.after(time.time()))
 
 
+@pytest.mark.slow
 async def test_overlap_is_skipped_until_the_session_is_lost(coord_cluster):
     """An active run blocks the next. Its host terminates it when the session ends, and says so."""
     async with _host(coord_cluster, "exec sleep 300") as events:
@@ -189,6 +192,7 @@ async def test_overlap_is_skipped_until_the_session_is_lost(coord_cluster):
     assert (first.status, first.detail) == ("stopped", "the session was lost or about to expire")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "options", "status", "code"),
     [("exit 3", {}, "failed", 3), ("exec sleep 300", {"max_runtime_s": 0.1}, "timed_out", None)],
@@ -203,6 +207,7 @@ async def test_results_are_recorded(coord_cluster, script, options, status, code
     assert run.duration_s > 0
 
 
+@pytest.mark.slow
 async def test_a_command_has_its_whole_grace_period_before_it_is_abandoned(coord_cluster, tmp_path):
     """The wait for a run that does not stop begins with SIGKILL."""
     ready, yearly = tmp_path / "ready", Schedule.parse("@yearly")
@@ -219,6 +224,7 @@ async def test_a_command_has_its_whole_grace_period_before_it_is_abandoned(coord
     assert not _named(events, "run_abandoned")
 
 
+@pytest.mark.slow
 async def test_run_now_from_the_command_line(coord_cluster):
     """It names the host, or says why no run has started."""
 

@@ -121,6 +121,7 @@ async def test_a_host_says_that_it_campaigns_again(hosts, monkeypatch):
     await hosts[0].wait("waiting to be elected")
 
 
+@pytest.mark.slow
 async def test_clean_moves_need_no_fencing(hosts):
     """A handover, a failed monitor and cancellation stop the resource before it starts again."""
     a, b = await _start(hosts, fence_cmd="false")
@@ -141,6 +142,7 @@ async def test_clean_moves_need_no_fencing(hosts):
     assert await a.client.children("/db") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("assume_stopped", [False, True])
 async def test_failed_stop_blocks_until_it_succeeds(hosts, assume_stopped):
     """The old leader keeps trying."""
@@ -157,6 +159,7 @@ async def test_failed_stop_blocks_until_it_succeeds(hosts, assume_stopped):
     await b.wait("started agent")
 
 
+@pytest.mark.slow
 async def test_lost_leader_is_fenced(hosts, coord_cluster):
     """The successor starts only after the fence command has succeeded."""
     directory = hosts[0].directory
@@ -171,6 +174,7 @@ async def test_lost_leader_is_fenced(hosts, coord_cluster):
     coord_cluster.heal()
 
 
+@pytest.mark.slow
 async def test_lost_leader_is_awaited_without_fencing(hosts, coord_cluster):
     """When it is back, it stops the resource and says so."""
     a, b = await _start(hosts)
@@ -182,6 +186,7 @@ async def test_lost_leader_is_awaited_without_fencing(hosts, coord_cluster):
     await b.wait("started agent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parameters", "message"),
     [((), "needs --ocf-param state="), (("stat=1",), "no 'stat'"), (None, "not configured")],
@@ -195,6 +200,7 @@ async def test_misconfiguration_ends_the_task(hosts, parameters, message):
     await b.start().wait("started agent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("code", "probe"), [("5", "5"), ("6", "7"), ("4", "7")])
 async def test_a_host_that_cannot_start_or_stop_blocks_nobody(hosts, code, probe):
     """Agents check their programs and parameters before every action but the probe."""
@@ -236,6 +242,7 @@ async def test_reload_keeps_the_resource_running(hosts):
     assert not a.report.hooks.status().ok
 
 
+@pytest.mark.slow
 async def test_command_follows_health(hosts):
     """The command of an unhealthy leader is gone before its successor's starts."""
     for host in hosts:
@@ -249,6 +256,7 @@ async def test_command_follows_health(hosts):
     await until(hosts[1].file("ran").exists)
 
 
+@pytest.mark.slow
 async def test_a_command_that_exits_with_0_runs_again(hosts):
     """The log says why a successful exit counts as a failure."""
     runs = hosts[0].file("runs")

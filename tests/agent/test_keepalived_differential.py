@@ -280,7 +280,6 @@ async def _compare(pairs, steps):
         previous = masters
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 @pytest.mark.timeout(600)
@@ -313,7 +312,6 @@ async def _wait_only_master(pair, master, hosts="ab"):
     await until(lambda: not wrong(), wrong)
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 @pytest.mark.timeout(600)

@@ -123,7 +123,6 @@ async def _logged(host, text):
     await until(lambda: text in log.read_text(), log.read_text)
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived", "haproxy")
 @pytest.mark.timeout(600)
@@ -178,7 +177,6 @@ async def test_no_request_is_lost_through_a_reload_and_an_outage(tmp_path):
         assert backup.name not in traffic.answers[start:]
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 async def test_a_director_holds_the_address_from_the_reload_until_keepalived_stops(tmp_path):

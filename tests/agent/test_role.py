@@ -171,6 +171,7 @@ async def pair(coord_cluster, tmp_path, monkeypatch):
             await host.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_last_command_matches_the_role_after_any_sequence(pair, seed, keeps):
@@ -203,6 +204,7 @@ async def test_only_on_standby_runs_on_a_host_that_never_led(pair):
     assert (a.ran, b.ran) == (["gain", "loss", "standby"], ["standby"])
 
 
+@pytest.mark.slow
 async def test_a_start_needs_no_cluster(pair):
     """The host may have been the primary before it crashed, and another may be now."""
     async with connect(pair.cluster.hosts) as client:
@@ -305,7 +307,8 @@ async def test_a_late_gain_during_an_outage_is_followed_by_the_leaders(pair):
     await until(lambda: a.ran == ["gain", "gain"], pair.lines)
 
 
-@pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_a_slow_gain_of_the_former_leader_is_followed_by_the_leaders(pair, is_cut_off):
     """It ends after the successor's."""
     a, b = pair.hosts

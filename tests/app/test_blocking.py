@@ -35,6 +35,7 @@ def warn(handler, message, **fields):
     handler.handle(logging.makeLogRecord({"msg": message, **level, **fields}))
 
 
+@pytest.mark.slow
 def test_an_unread_log_drops_lines_and_says_how_many(piped):
     """Neither logging nor the flush at exit waits for the reader, and the order is kept."""
     handler, reader = piped

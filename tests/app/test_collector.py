@@ -69,6 +69,7 @@ def test_a_small_heap_is_collected_at_every_check_unless_that_proves_slow(monkey
     assert collected == [0.001, 0.001, 1, 0.002, 0.002]
 
 
+@pytest.mark.slow
 def test_an_old_cycle_is_freed(monkeypatch):
     """It has outlived the young generations."""
     monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: 0)

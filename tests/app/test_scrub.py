@@ -96,6 +96,7 @@ async def test_a_node_that_stood_still_takes_no_sound_file_for_damaged(
     watched.store.close(clean=True)
 
 
+@pytest.mark.slow
 async def test_a_check_ends_when_the_tree_grows_under_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -124,6 +124,7 @@ def test_a_full_disk_is_not_stuck(single, observed, monkeypatch):
     assert events(observed.after(100)) == ["disk is no longer full"]
 
 
+@pytest.mark.slow
 def test_a_leader_that_was_just_elected_is_not_blamed(caplog):
     """After a restart of all servers, the election can end at any moment."""
     caplog.set_level(logging.INFO, "coord.app.state_log")

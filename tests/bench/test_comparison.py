@@ -485,7 +485,6 @@ def test_a_system_can_have_two_clusters_that_fail_separately(monkeypatch):
     assert [it["figures"].get("port") for it in records] == [0, None, 0] * 2
 
 
-@pytest.mark.long
 @pytest.mark.integration
 def test_the_calls_of_real_servers_are_counted(tmp_path):
     """The servers run under the profiler."""
@@ -495,7 +494,6 @@ def test_the_calls_of_real_servers_are_counted(tmp_path):
     assert 0 < figures["by_package"]["coord.raft"] < figures["python_calls"]
 
 
-@pytest.mark.long
 @pytest.mark.integration
 def test_the_takeover_from_a_killed_holder_reaches_the_table(tmp_path, monkeypatch):
     """A holder that released its lock would be replaced before the takeover period had passed."""

@@ -31,6 +31,7 @@ def test_help_lists_every_command() -> None:
     assert "69   service unavailable" in shown.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "serve"])
 def test_each_command_explains_itself(name: str) -> None:
     """Every command of the table exists, under its name, and has help for all its options."""

@@ -102,6 +102,7 @@ async def coord():
     await asyncio.wait([mover])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from types import SimpleNamespace
 
+import pytest
+
 from coord.cli import main, root
 from coord.cli.common import hangup
 from coord.cli.root import COMMANDS, POSIX_COMMANDS, SECTIONS
@@ -16,6 +18,7 @@ from tests.cli.windows import PROGRAM
 PORTABLE = {*SECTIONS["Znodes"], *SECTIONS["Security"], "services", "status"} - {"mirror"}
 
 
+@pytest.mark.slow
 def test_each_command_works_or_names_the_platforms(coord_cluster):
     """`coord dev` and `coord agent` used to end in an AttributeError."""
     lines = [f"{name} --help" for name in COMMANDS]

@@ -32,6 +32,7 @@ def _names(monkeypatch):
     monkeypatch.setattr(Resolver, "addresses", addresses)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "hosts", ["all", "a,a,a,b,c", "a,alias,b,c", "a,bc", "a,all", "down,a,b,c"]
 )

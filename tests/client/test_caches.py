@@ -102,6 +102,7 @@ class Model:
                 assert replayed == {p: node for p, node in snapshot.items() if p != hidden}
 
 
+@pytest.mark.slow
 async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch):
     """Small pages and buffers make loads span many transactions and pause their watches."""
     monkeypatch.setattr("coord_client.subtree.READS_IN_FLIGHT", 3)
@@ -178,7 +179,6 @@ async def test_compacted_history_becomes_one_update(monkeypatch):
             assert not cache.is_stale
 
 
-@pytest.mark.long
 @pytest.mark.integration
 async def test_restored_cluster_takes_back_lost_writes(tmp_path):
     """The cache has seen a transaction that the backup lacks."""

@@ -296,6 +296,7 @@ def test_group_view_reports_changes(client):
     assert [sorted(each) for each in seen] == [[], ["a"], ["a", "b"], ["b"]]
 
 
+@pytest.mark.slow
 def test_start_waits_for_a_slow_decoder(client, gate):
     """The default is for a cluster that does not answer."""
     client.put("/c", b"1")

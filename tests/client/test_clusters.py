@@ -50,6 +50,7 @@ class Network:
         return Client("n1,n2,n3", dial=self.dial, clock_ms=now_ms, spread=lambda: spread)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listing_max", [1, 100])
 @pytest.mark.parametrize("writes", [0, 100])
 @pytest.mark.parametrize(("new_id", "reason"), [("new", "restored or"), ("old", "older data")])

@@ -119,6 +119,7 @@ def slow_paths(cluster):
     return prefixes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slow", ["/data", "/data/group"])
 @pytest.mark.parametrize("grant", GRANTS)
 @pytest.mark.usefixtures("wall_clock")

@@ -44,6 +44,7 @@ def test_an_address_needs_no_lookup_on_uvloop():
         dial(Loop, *server.getsockname())
 
 
+@pytest.mark.slow
 def test_a_cancelled_dial_closes_no_file_of_the_application():
     """Older versions of uvloop close the descriptor without telling the socket object."""
     files = []

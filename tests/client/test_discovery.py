@@ -123,6 +123,7 @@ async def test_outage(coord_cluster, client, view):
             await until(lambda: not view.is_stale)
 
 
+@pytest.mark.slow
 async def test_deleted_registration_is_restored(client, other, view):
     """Deleting the whole service does not leave a running instance unregistered."""
     async with web(client):

@@ -137,6 +137,7 @@ async def test_taken_name_is_refused_or_waited_for(cluster: MemoryCluster) -> No
         assert cluster.nodes["/g/a"].data == b"new"
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_cancelled_join_leaves_nothing_behind() -> None:
     """Whenever joining is cancelled, the group is empty in the end."""
@@ -186,6 +187,7 @@ async def test_update_spares_a_namesake(cluster: MemoryCluster) -> None:
         assert cluster.nodes["/g/a"].data == b"old, updated"
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_update_while_a_member_joins_again_is_not_lost() -> None:
     """Whenever it comes: before, during or after the create that carries the old data."""
@@ -244,6 +246,7 @@ async def test_leaving_during_an_outage_goes_on_in_the_background(is_cancelled: 
         await until(lambda: members_of(cluster, "/g") == [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @in_virtual_time
 async def test_every_follower_of_a_view_ends_with_its_members(cluster, seed):

@@ -23,6 +23,7 @@ def write(client, hold):
     return client.transaction().add(hold.guard()).put("/data", b"").commit(math.inf)
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("chroot", ["", "/app"])
 @pytest.mark.parametrize("is_sent", [False, True])

@@ -27,6 +27,7 @@ def blocking(cluster):
         yield client
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("kind", LOCKS)
 @pytest.mark.parametrize("timeout_s", [0, 30])

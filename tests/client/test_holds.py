@@ -100,6 +100,7 @@ def _expire_without_grace(cluster: MemoryCluster, now_s: float) -> None:
             cluster.expire(session)
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.sampled_from(LOCK_LEVELS), OUTAGES)
 @fast_in_virtual_time

@@ -89,6 +89,7 @@ async def test_formats_and_encodings(client):
                 assert await config.wait_for() == {"a": "é"}
 
 
+@pytest.mark.slow
 async def test_start_without_a_value_fails_and_can_be_retried(client):
     """The error names the cause."""
     config = LiveConfig(client, "/c", int)
@@ -102,6 +103,7 @@ async def test_start_without_a_value_fails_and_can_be_retried(client):
         assert (config.value, config.error) == (3, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("saved", "first"), [(b"1", (1, "file")), (b"{", (0, "default"))])
 def test_start_while_the_cluster_is_down(coord_cluster, tmp_path, saved, first):
     """The cluster's value replaces the fallback once the client connects."""

@@ -115,6 +115,7 @@ async def test_a_waiter_that_gives_up_lets_nobody_overtake(client):
     assert (await last).token > hold.token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["row-1", "c-row", "row-0000000001", "rows/1/lock"])
 @pytest.mark.parametrize("order", [1, -1])
 async def test_nested_locks_are_independent(client, name, order):

@@ -126,6 +126,7 @@ ERRORS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mistake", "kind", "advice"), ERRORS.values(), ids=ERRORS)
 def test_mistake_raises(hosts, mistake, kind, advice):
     """Several of these used to hang, or to look like an outage."""
@@ -172,6 +173,7 @@ async def leave_task_running(hosts):
     return task
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "warning"),
     [

@@ -169,6 +169,7 @@ LOGGED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RAISED)
 def test_mistake_raises(hosts, name):
     """None of these hangs or does nothing."""

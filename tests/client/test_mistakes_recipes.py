@@ -118,6 +118,7 @@ async def complaints(work, caplog):
     return caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("runner", ASYNC_RUNNERS)
 @pytest.mark.parametrize(
@@ -140,6 +141,7 @@ async def test_asyncio_work_of_the_wrong_kind(cluster, caplog, runner, work, adv
             assert advice in await complaints(running, caplog)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", BLOCKING_RUNNERS)
 @pytest.mark.parametrize(
     ("work", "advice"),
@@ -189,6 +191,7 @@ async def test_leader_that_ends_badly(cluster, caplog, work, advice):
     assert advice in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("for_hours")
 @pytest.mark.parametrize("runner", ASYNC_RUNNERS)
 @pytest.mark.parametrize("reason", ["loss", "shutdown"])
@@ -220,6 +223,7 @@ async def test_work_that_swallows_cancellation(cluster, caplog, runner, reason, 
         assert await client.exists(hold.path) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", BLOCKING_RUNNERS)
 @pytest.mark.parametrize("blocking", [{"stop_timeout_s": 0.01}], indirect=True)
 def test_blocking_work_that_ignores_the_loss(cluster, blocking, runner):
@@ -272,6 +276,7 @@ CONFLICTS = [
 ]
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize(("outer", "inner"), CONFLICTS)
 @fast_in_virtual_time
@@ -343,6 +348,7 @@ async def _client_not_started(client, _):
     await Lock(Client("n1"), "/r").acquire()
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize(
     ("mistake", "advice"),
@@ -383,6 +389,7 @@ async def test_waiting_for_other_tasks_is_quiet(cluster, caplog, permits):
     assert not caplog.messages
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize(
     ("outer", "inner"),
@@ -401,6 +408,7 @@ def test_thread_waits_for_itself(blocking, outer, inner):
         assert inner(blocking).acquire(timeout_s=30).is_held
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 def test_waiting_for_another_thread_is_quiet(blocking, caplog):
     """The threads share a client, but not their holds."""

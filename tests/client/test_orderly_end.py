@@ -98,6 +98,7 @@ SERVICES = RUNNERS | {
 # --- executor calls -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", RUNNERS)
 async def test_cancellation_leaves_the_hold_to_the_thread(cluster, step, runner):
     """The caller goes on at once, and a successor does not run beside the thread."""
@@ -116,6 +117,7 @@ async def test_cancellation_leaves_the_hold_to_the_thread(cluster, step, runner)
         assert await client.exists(step.hold.path) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_group", [False, True], ids=["task", "group"])
 @pytest.mark.parametrize("service", SERVICES)
 @pytest.mark.usefixtures("wall_clock")
@@ -207,6 +209,7 @@ async def test_a_job_with_abandoned_work(cluster, step, is_failed):
                 assert job.attempt == 2
 
 
+@pytest.mark.slow
 async def test_a_schedule_goes_on_after_abandoned_work(cluster, step):
     """Only the run is told to stop."""
     cluster.set_wall_clock(time.time)
@@ -232,6 +235,7 @@ def test_bad_stop_timeout(seconds):
         connect(stop_timeout_s=seconds)
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("ending", ["cancel", "timeout around", "timeout inside"])
 async def test_a_lock_stays_for_its_own_call_in_anyios_pool(cluster, step, ending):
@@ -321,6 +325,7 @@ async def test_a_cancelled_call_that_has_not_started_is_dropped(cluster, step, i
 # --- the end of an asyncio client -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", RUNNERS)
 @pytest.mark.parametrize("error", [None, asyncio.CancelledError])
 @fast_in_virtual_time
@@ -347,6 +352,7 @@ async def test_the_client_waits_for_other_tasks(cluster, runner, error):
     await asyncio.gather(task, return_exceptions=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runner", RUNNERS)
 @fast_in_virtual_time
 async def test_slow_tasks_keep_their_holds_and_lose_the_client(cluster, runner):
@@ -525,6 +531,7 @@ def test_closing_a_client_after_its_event_loop(cluster, step, has_work, is_block
         wait_until(lambda: not is_any_session_open(cluster))
 
 
+@pytest.mark.slow
 def test_the_event_loop_ends_just_after_a_deferred_release(cluster, monkeypatch, step):
     """The client had yet to notice the release, and the thread that took it over never ended."""
     monkeypatch.setattr("coord_client._holds.work.POLL_S", 0.2)  # This widens the race.
@@ -820,6 +827,7 @@ def test_a_job_that_is_told_to_stop(cluster, is_checked):
         assert (job and job.attempt) == (1 if is_checked else None)
 
 
+@pytest.mark.slow
 def test_a_slow_blocking_run_is_reported_with_its_own_thread(cluster, step, caplog):
     """The warning named the thread that had called ``run_forever``."""
     names = []

@@ -27,7 +27,7 @@ from coord_client import Partitioner, WorkQueue, connect
 from coord_client.recipes.assignment import assign
 from tests.support.polling import HANG_AFTER_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.integration]
+pytestmark = pytest.mark.integration
 PROGRAMS = Path(__file__).parent / "programs"
 ROOT = Path(__file__).parents[2]
 SOURCE = Path(os.environ.get("COORD_CLIENT_SOURCE") or ROOT)

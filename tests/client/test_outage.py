@@ -79,6 +79,7 @@ async def test_failed_start_can_be_retried(cluster):
         await client.start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reaction", ["returns", "times out", "is cancelled", "has a bug"])
 @fast_in_virtual_time
 async def test_run_forever_leads_again_after_an_outage(cluster, reaction, caplog):
@@ -112,6 +113,7 @@ async def test_run_forever_leads_again_after_an_outage(cluster, reaction, caplog
     assert ("ZeroDivisionError" in caplog.text) == (reaction == "has a bug")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("for_hours")
 @pytest.mark.parametrize("good_term", ["returns", "fails after an hour"])
 @fast_in_virtual_time

@@ -83,8 +83,6 @@ class Program:
         self.process.stdout.close()
 
 
-@pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_three_copies_elect_one_leader_that_survives_the_nodes(real: Cluster) -> None:
     """Node kills, the Raft leader's included, lose no leadership; ``kill -9`` of the leading copy
@@ -119,7 +117,6 @@ def test_three_copies_elect_one_leader_that_survives_the_nodes(real: Cluster) ->
             copy.kill()
 
 
-@pytest.mark.long
 async def test_identity_survives_the_node(real: Cluster) -> None:
     """A client whose node is killed is itself on the next one: it reads what only it may read."""
     async with connect(real.hosts, auth=[("digest", "alice:secret")]) as client:
@@ -140,7 +137,6 @@ async def test_identity_survives_the_node(real: Cluster) -> None:
             await other.get("/private")
 
 
-@pytest.mark.long
 def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
     """Kazoo's own lock on one path with ours: where it stands we do not, and nobody is misled."""
     theirs = KazooClient(real.hosts)
@@ -168,7 +164,6 @@ def test_locks_of_kazoo_and_ours_refuse_each_other(real: Cluster) -> None:
         theirs.close()
 
 
-@pytest.mark.long
 async def test_writes_happen_once_through_kills_of_their_node(real: Cluster) -> None:
     """Sequential creates through ``kill -9`` of whichever node serves the client: as many nodes
     as calls, and every returned name exists."""
@@ -193,7 +188,6 @@ async def test_writes_happen_once_through_kills_of_their_node(real: Cluster) -> 
         assert len(names) == 480
 
 
-@pytest.mark.long
 async def test_watcher_hears_every_write_through_kills(real: Cluster) -> None:
     """A stream through kills of every node in turn: each revision once, in order."""
     async with connect(real.hosts) as writer, connect(real.hosts) as watcher:

@@ -332,6 +332,7 @@ async def test_release_during_an_outage_goes_on_in_the_background(cluster: Memor
         await until(lambda: contender_names(cluster, "/x") == [])
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_leaving_blocks_during_an_outage_neither_waits_nor_raises(
     cluster: MemoryCluster,
@@ -442,6 +443,7 @@ async def test_waiting_contender_whose_session_ends_joins_the_queue_again(
         assert granted.is_held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("permits", "is_readable"), [(0, True), (0, False), (1, True), (9, True)])
 @in_virtual_time
 async def test_every_kind_of_wait_ends_with_the_session(cluster, permits, is_readable):
@@ -525,6 +527,7 @@ async def _cancel_after(turns: int, fault: Callable[[MemoryCluster], None], leve
             assert held(hold)
 
 
+@pytest.mark.slow
 @in_virtual_time
 @pytest.mark.parametrize("fault", [_at_once, _during_an_outage, _reply_lost, _request_lost])
 @pytest.mark.parametrize("half", sampled([0, 1], [0]))
@@ -643,6 +646,7 @@ async def test_run_works_while_leading_and_campaigns_again(cluster: MemoryCluste
     assert tokens[1] > tokens[0]
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_election_run_has_one_leader_at_work(cluster: MemoryCluster) -> None:
     """A copy that is stopped, or whose work fails, stops working and lets the next one lead."""

@@ -301,6 +301,7 @@ async def test_operator_commands_are_not_repeated(cluster: MemoryCluster) -> Non
         assert not error.value.definite
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_no_more_than_256_writes_are_in_flight(cluster: MemoryCluster) -> None:
     """Further writes wait for room; every one is applied."""

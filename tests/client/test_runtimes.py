@@ -40,7 +40,6 @@ def run(program, cluster, folder, *arguments):
     assert (outcome.returncode, outcome.stdout, outcome.stderr) == (0, "done\n", "")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 @pytest.mark.parametrize("patched", ["early", "late"])
 def test_greenlets(library, patched, cluster, tmp_path):

@@ -24,6 +24,7 @@ def slow_replies(cluster):
     cluster.reply_delay_s = 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("slow_replies")
 @pytest.mark.parametrize("ending", ["cancel", "block", "crash"])
 @fast_in_virtual_time
@@ -179,6 +180,7 @@ def test_both_clients_take_the_same_options():
     assert list(ours.values())[1:] == list(theirs.values())[1:]
 
 
+@pytest.mark.slow
 def test_blocking_function(coord_cluster):
     """``sys.exit`` ends only its run, and ``cancel`` lets the active run finish."""
     seen = []
@@ -226,6 +228,7 @@ async def test_a_slow_save_loses_no_run(cluster, caplog, is_restarted):
     assert "its znode was deleted" not in caplog.text
 
 
+@pytest.mark.slow
 def test_blocking_runs_share_a_thread_unless_it_hangs(coord_cluster):
     """A thread for each run used to leave a database connection behind for each."""
     threads, woken, is_held = [], threading.Event(), []

@@ -36,6 +36,7 @@ def alarm():
 # --- a run that hangs -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_alone", [False, True])
 @pytest.mark.parametrize("expires", [False, True])
 @fast_in_virtual_time
@@ -69,6 +70,7 @@ async def test_a_hung_run_is_left_behind_and_fenced(cluster, caplog, is_alone, e
     assert "later runs may overlap it" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop_timeout_s", [0, 20, math.inf])
 @pytest.mark.parametrize("is_call", [False, True], ids=["task", "call"])
 @fast_in_virtual_time
@@ -127,6 +129,7 @@ async def test_a_long_run_without_a_limit_keeps_its_hold(cluster):
     assert [run.status for run in await history(cluster, 10)][:2] == ["succeeded", "skipped"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cancels", [False, True], ids=["shutdown", "cancellation"])
 @fast_in_virtual_time
 async def test_only_a_shutdown_keeps_a_run_beyond_its_limit(cluster, cancels):
@@ -151,6 +154,7 @@ async def test_only_a_shutdown_keeps_a_run_beyond_its_limit(cluster, cancels):
     assert (found[0], found[-2]) == ("stopped", "succeeded")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_runtime_s", [None, 2])
 @fast_in_virtual_time
 async def test_after_a_signal_a_run_keeps_its_hold_for_its_call(cluster, max_runtime_s):
@@ -171,6 +175,7 @@ async def test_after_a_signal_a_run_keeps_its_hold_for_its_call(cluster, max_run
     assert statuses(await history(cluster))[-1] == "succeeded"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True], ids=["task", "call"])
 @fast_in_virtual_time
 async def test_runs_that_all_hang_do_not_pile_up(cluster, is_call):
@@ -238,6 +243,7 @@ async def test_a_cache_that_stalls_after_a_claim_blocks_no_other_copy(cluster):
 # --- a copy that fails ----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [0.2, 4, 3_600])
 @pytest.mark.parametrize("every_s", [1, 60])
 @pytest.mark.parametrize("work", [fail, lambda run: run.wait_lost()], ids=["fails", "times-out"])
@@ -253,6 +259,7 @@ async def test_a_broken_copy_leaves_the_runs_to_a_healthy_one(cluster, work, eve
     assert statuses(await history(cluster, every_s))[-30:] == ["succeeded"] * 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_s", [0, 0.2])
 @fast_in_virtual_time
 async def test_a_healthy_copy_that_starts_after_a_failure_gets_the_next_run(cluster, ahead_s):
@@ -264,6 +271,7 @@ async def test_a_healthy_copy_that_starts_after_a_failure_gets_the_next_run(clus
     assert statuses(await history(cluster, 600)) == ["failed", "succeeded", "succeeded"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("broken", [1, 3])
 @fast_in_virtual_time
 async def test_a_copy_that_has_recovered_gets_the_runs_back(cluster, broken):
@@ -282,6 +290,7 @@ async def test_a_copy_that_has_recovered_gets_the_runs_back(cluster, broken):
     assert (found[:19], found[25:40]) == (["failed"] * 19, ["succeeded"] * 15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("every_s", "max_delay_s", "ahead_s", "duration_s"),
     [(1, 60, 0, 0), (1, 1, 0, 0), (1, 60, 0, 0.9), (60, 1, 4, 0), (600, 60, 0, 1), (60, 60, 99, 0)],

@@ -32,6 +32,7 @@ def stored_entries(cluster):
     return sum(len(json.loads(value)["runs"]) for value in values)
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_the_cost_of_a_run_does_not_grow_with_keep():
     """Each run used to rewrite all entries twice, which displaced the cluster's own history."""
@@ -51,6 +52,7 @@ async def test_the_cost_of_a_run_does_not_grow_with_keep():
     assert costs[1] == pytest.approx(costs[0], rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize(
     "keeps",
@@ -71,6 +73,7 @@ async def test_the_history_has_the_last_entries(cluster, keeps):
                 assert stored_entries(cluster) < keep + 20
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_a_late_result_reaches_an_old_entry(cluster):
@@ -89,6 +92,7 @@ async def test_a_late_result_reaches_an_old_entry(cluster):
     assert after[1 : len(before)] == before[1:]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_a_long_run_keeps_its_place_among_overlapping_ones(cluster):
@@ -101,6 +105,7 @@ async def test_a_long_run_keeps_its_place_among_overlapping_ones(cluster):
     assert [run.status for run in await history(cluster)] == ["succeeded"] * 80
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_deleting_the_history_resets_it(cluster):
@@ -112,6 +117,7 @@ async def test_deleting_the_history_resets_it(cluster):
     assert 0 < len(await history(cluster)) == stored_entries(cluster) <= 5
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock", "for_hours")
 @pytest.mark.parametrize("path", ["/job/history", "/job"])
 @pytest.mark.parametrize("asks", [False, True])
@@ -127,6 +133,7 @@ async def test_a_job_goes_on_right_after_a_reset(cluster, path, asks):
         assert [run.scheduled for run in await scheduler.history()] == [*asked, 1_800]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("clocks", [(-2, 0), (0, -2), (0, 2), (2, 0)])
 @fast_in_virtual_time
@@ -146,6 +153,7 @@ async def test_a_reset_repeats_no_run(cluster, clocks):
     assert dues == [1_020, 1_080, 1_140]
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_job_resumes_after_many_runs_with_clocks_that_were_ahead(cluster):
     """The gap that shows the jump has left the recent entries by then."""

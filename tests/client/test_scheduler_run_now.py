@@ -24,6 +24,7 @@ def job(client):
     return Scheduler(client, "/job", **HOUR)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock", "for_hours")
 @fast_in_virtual_time
 async def test_each_request_starts_one_run_and_the_schedule_goes_on(cluster):
@@ -43,6 +44,7 @@ async def test_each_request_starts_one_run_and_the_schedule_goes_on(cluster):
     assert len(tokens) == len(set(tokens)) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_requests_displace_no_due_run(cluster):
@@ -54,6 +56,7 @@ async def test_requests_displace_no_due_run(cluster):
     assert {run.status for run in await history(cluster)} == {"succeeded"}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_concurrent_callers_share_a_run_even_if_the_first_gives_up(cluster):
@@ -143,6 +146,7 @@ async def test_a_broken_copy_takes_a_request_only_if_it_is_alone(cluster):
     assert hosts == ["broken"] * 2 + ["healthy"] * 5
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("keep", [1, 50])
 @fast_in_virtual_time
@@ -160,6 +164,7 @@ async def test_copies_that_all_fail_take_requests_in_turns(cluster, keep):
     assert hosts == hosts[:3] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("permissions", [READ, READ | CREATE])
 async def test_a_caller_with_too_few_permissions(coord_cluster, permissions):
     """One that could not delete its request was told that it had been withdrawn."""

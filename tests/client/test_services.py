@@ -57,7 +57,6 @@ def running(command, cluster, folder, **options):
                 os.killpg(process.pid, signal.SIGKILL)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("example", SERVERS)
 async def test_example_recovers(example, stopped, tmp_path):
     """From a start without a cluster, an outage, an expiry and a recursive delete. It then stops

@@ -91,6 +91,7 @@ class Story:
                 getattr(world, step)(count)
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(STEPS)
 @example([("submit", 1), ("serve", 1), ("reconnect", 1), ("expire", 1)])

@@ -176,7 +176,7 @@ def test_a_signal_that_another_thread_receives_ends_a_blocking_call(cluster):
     assert subprocess.run(command, check=False, timeout=30).returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_daemon_thread_does_not_prevent_the_exit():
     """Its hold is left to expire, and the warning names the thread."""
     with Cluster(1) as cluster, candidate(cluster.hosts, "stubborn") as process:
@@ -188,7 +188,7 @@ def test_a_daemon_thread_does_not_prevent_the_exit():
     assert "exiting while work is still running in thread report" in complaints
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_slow_work_on_an_ordinary_thread_keeps_its_hold(cluster):
     """This work waits for the main thread, so the main thread must not wait for it in turn."""
     with candidate(cluster.hosts, "until-main-ends", "/slow") as process:
@@ -231,7 +231,7 @@ def test_sigterm_while_connecting(style):
             assert stop(process) == (0, "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @BOTH
 def test_sigterm_during_an_outage(style):
     """The session is left to expire."""

@@ -14,6 +14,7 @@ from coord_client.errors import NotEmptyError
 from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
 
 
+@pytest.mark.slow
 def test_tree_deeper_than_the_stack():
     """``coord tree`` prints it and a recursive delete removes it."""
     depth, limit = 400, sys.getrecursionlimit()

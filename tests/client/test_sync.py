@@ -367,6 +367,7 @@ lines = call_with_handler(None, 0)
 """
 
 
+@pytest.mark.slow
 def test_signal_handler_may_use_the_client() -> None:
     """A program whose handler asks the service something would otherwise stand still for ever,
     depending on what the signal interrupted."""
@@ -382,6 +383,7 @@ print(lines > 5)
     assert outcome.stdout.split() == ["True"], outcome.stderr
 
 
+@pytest.mark.slow
 def test_signal_handler_may_close_the_client() -> None:
     """A program that closes on SIGTERM would otherwise neither end nor go on."""
     outcome = script(

@@ -97,6 +97,7 @@ def test_acknowledging_a_job(client):
     assert client.children("/queue/items") == []
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_puts_among_other_operations(cluster):
     """Random transactions have the effect of their operations applied in turn, or none."""

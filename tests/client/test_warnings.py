@@ -70,6 +70,7 @@ HOLDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
 async def test_hold_lost_in_an_outage(cluster, caplog, subject):
@@ -118,6 +119,7 @@ async def test_session_expires(cluster, caplog):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
 async def test_routine_events_are_quiet(cluster, caplog, subject):

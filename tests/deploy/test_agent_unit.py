@@ -10,6 +10,8 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 UNIT = Path(__file__).parents[2] / "deploy/systemd/coord-agent.service"
 CGROUP = f"0::/system.slice/{UNIT.name}\n"
 AGENT = """
@@ -45,6 +47,7 @@ def started(stack, *command, **options):
     return process
 
 
+@pytest.mark.slow
 def test_the_watchdog_stops_the_resource_before_the_rest_is_killed(tmp_path):
     """A container's unit of the same name is left alone."""
     assert re.search(r"(?m)^KillMode=process$", UNIT.read_text(encoding="utf-8"))

@@ -214,6 +214,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, to
     return sum(slept)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replicas", "own", "others", "outcome"),
     [
@@ -259,6 +260,7 @@ def test_the_membership_overrides_an_outdated_config_map(replicas, voters, stopp
     assert stop_time(replicas, lambda _s: (UP, [UP, UP]), tmp_path / "log", voters) == stopped_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("votes", "reaches", "stopped_s"), [(True, [0, 1], 3), (True, [], None), (False, [0, 1], None)]
 )
@@ -277,6 +279,7 @@ def test_only_connected_voters_release_a_pod(votes, reaches, stopped_s, tmp_path
     assert found == (stopped_s or REPAIRED_S + 3)
 
 
+@pytest.mark.slow
 @in_each_image
 def test_a_server_that_is_ready_only_briefly_does_not_release_a_pod(tmp_path):
     """It stays ready for a moment after it has begun to fall behind."""
@@ -289,6 +292,7 @@ def test_a_server_that_is_ready_only_briefly_does_not_release_a_pod(tmp_path):
     assert found == REPAIRED_S + 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leader", ["own", 0])
 @in_each_image
 def test_a_voter_that_often_falls_silent_does_not_release_a_pod(leader, tmp_path):
@@ -306,6 +310,7 @@ def test_a_voter_that_often_falls_silent_does_not_release_a_pod(leader, tmp_path
     assert stop_time(3, state_at, tmp_path / "log", more=more) >= REPAIRED_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["", "link", "disk"])
 def test_a_pod_waits_for_tests_that_began_after_its_deletion(fault, tmp_path):
     """The last ones passed a moment before the fault. The next are due after five seconds."""

@@ -25,6 +25,7 @@ def listed(copy: compiling.Copy) -> Iterator[tuple[str, ast.Module]]:
             yield file, ast.parse((compiling.ROOT / file).read_text(encoding="utf-8"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "copy", [compiling.PRODUCT, compiling.SIMULATOR], ids=lambda copy: copy.name
 )
@@ -35,6 +36,7 @@ def test_the_modules_are_there(copy: compiling.Copy) -> None:
     assert len(files) == len(set(files)) > 90
 
 
+@pytest.mark.slow
 def test_what_the_simulator_changes_stays_a_source() -> None:
     """Each name on that list is a module that would be compiled otherwise."""
     settings = tomllib.loads((compiling.ROOT / "pyproject.toml").read_text(encoding="utf-8"))
@@ -46,6 +48,7 @@ def test_what_the_simulator_changes_stays_a_source() -> None:
     assert not kept & {file for file, _ in listed(compiling.SIMULATOR)}
 
 
+@pytest.mark.slow
 def test_unchanged_sources_are_not_compiled_again() -> None:
     """Their digest is the same in every process, whatever order its sets have."""
     program = "from deploy.compile import SIMULATOR, digest; print(digest(SIMULATOR))"
@@ -62,6 +65,7 @@ def test_unchanged_sources_are_not_compiled_again() -> None:
     assert len(digests) == 1
 
 
+@pytest.mark.slow
 def test_no_compiled_function_returns_an_empty_tuple_type() -> None:
     """The exceptions of a compiled function get lost if it is declared to return `tuple[()]`."""
     offenders = [
@@ -77,6 +81,7 @@ def test_no_compiled_function_returns_an_empty_tuple_type() -> None:
     assert not offenders, "declare tuple[Any, ...]"
 
 
+@pytest.mark.slow
 def test_no_compiled_constant_is_a_fixed_tuple_of_floats() -> None:
     """Reading such a constant raises NameError in compiled code."""
     offenders = [

@@ -121,6 +121,7 @@ class Pods:
         return max(sum(it <= at_s < it + self.restart_s for it in times) for at_s in times)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_s", [0, 0.01, 0.1, 1, 2.9, 3, 3.1, 3.3, 6, 7.9])
 @pytest.mark.parametrize("order", [(1, 2), (3, 1)])
 def test_two_of_three_stop_one_after_the_other(order, later_s, tmp_path):
@@ -130,6 +131,7 @@ def test_two_of_three_stop_one_after_the_other(order, later_s, tmp_path):
     assert pods.stopped_s.keys() == set(order)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("told", ["restart", "unmanaged"])
 @pytest.mark.parametrize(("size", "deleted"), [(3, 2), (3, 3), (5, 2), (5, 3), (5, 5)])
 def test_all_deleted_pods_stop_and_as_many_at_once_as_the_quorum_allows(
@@ -143,6 +145,7 @@ def test_all_deleted_pods_stop_and_as_many_at_once_as_the_quorum_allows(
     assert len(pods.stopped_s) == deleted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deleted", [(2, 3), (1, 2, 3)])
 def test_a_frozen_api_that_hides_the_deletions_costs_no_quorum(deleted, tmp_path):
     pods = Pods(tmp_path, 3, dict.fromkeys(deleted, 0), told="unknown", restart_s=math.inf)
@@ -151,6 +154,7 @@ def test_a_frozen_api_that_hides_the_deletions_costs_no_quorum(deleted, tmp_path
     assert len(pods.stopped_s) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("deleted", [(2, 3), (1, 2, 3)])
 def test_the_others_keep_running_while_a_replacement_is_pending(deleted, tmp_path):
     pods = Pods(tmp_path, 3, dict.fromkeys(deleted, 0), restart_s=math.inf)

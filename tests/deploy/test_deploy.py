@@ -342,6 +342,7 @@ def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     assert re.search(r"node.advertise_client +coord-3.coord-peers:2181", shown)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("addresses", "host"),
     [("10.0.0.7", "0.0.0.0"), ("fd00::7", "[::]"), ("10.0.0.7,fd00::7", "[::]")],

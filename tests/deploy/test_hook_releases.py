@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.cluster.releases import CURRENT, source_of
 
+pytestmark = pytest.mark.slow
 HOOK = "deploy/helm/coord/files/wait_for_quorum.py"
 PROGRAM = """
 import pathlib, sys, types

@@ -17,6 +17,8 @@ import pytest
 
 from tests.support.snippets import FENCE
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 TYPES = {
@@ -50,7 +52,6 @@ def annotated(source):
     return b"\n".join([*lines, b"import coord.testing, coord_client.sync\n"]).decode()
 
 
-@pytest.mark.long
 def test_examples_pass_strict_type_checking(tmp_path):
     """``lock.holder().data`` ignored None. A planted error shows that the annotations count."""
     folder = tmp_path / "examples"

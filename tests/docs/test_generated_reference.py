@@ -30,6 +30,7 @@ def test_the_pages_are_current():
     assert not pages, "these pages are out of date; run: .venv/bin/python -m docs.generate"
 
 
+@pytest.mark.slow
 def test_the_text_does_not_depend_on_the_environment():
     script = "from docs.generate.pages import outdated; print(ascii(sorted(outdated().items())))"
     unusual = {"COLUMNS": "40", "LC_ALL": "C", "PYTHONUTF8": "0", "COORD_HOSTS": "other:1"}

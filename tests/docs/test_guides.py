@@ -53,11 +53,7 @@ def walkthroughs():
     for page in PAGES:
         text = page.read_text(encoding="utf-8")
         if FILE_NAME.search(text):
-            marks = (
-                [pytest.mark.needs("uwsgi_python3", "curl")]
-                if "$ uwsgi" in text
-                else []
-            )
+            marks = [pytest.mark.needs("uwsgi_python3", "curl")] if "$ uwsgi" in text else []
             if page.name == "first-service.md":
                 marks.append(pytest.mark.smoke)
             yield pytest.param(BLOCK.findall(text), id=page.name, marks=marks)

@@ -59,6 +59,7 @@ def words(line: str) -> list[str]:
     return told[:end]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
 def test_commands_are_understood(page: Path) -> None:
     """Every option, and as many arguments as they take."""
@@ -72,6 +73,7 @@ def test_commands_are_understood(page: Path) -> None:
             pytest.fail(f"coord {shlex.join(arguments)}: {error.format_message()}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
 def test_targets_and_modules_exist(page: Path) -> None:
     """Of ``make`` and of ``python -m``."""

@@ -79,6 +79,7 @@ def test_a_safe_stop_is_allowed_within_seconds(state):
     assert passes_at(lambda now_ms: cluster(now_ms, **state)) < PROMPT_MS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state",
     [
@@ -100,6 +101,7 @@ def test_no_stop_is_allowed(state):
     assert passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=60_000) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state",
     [
@@ -205,6 +207,7 @@ def test_a_transfer_is_advised_only_for_a_slow_leader(server):
     assert any("coord member transfer" in it for it in found.advice) == (server == 1)
 
 
+@pytest.mark.slow
 def test_a_crawling_link_between_followers_is_not_excused_by_an_equally_slow_one_to_the_leader():
     """Each large ping would stop the writes for seconds once the majority depended on it."""
 

@@ -18,7 +18,7 @@ from jepsen_lite import cli
 from jepsen_lite.app.processes import is_alive
 from tests.support.polling import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(180)]
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples" / "fault-testing"
 REFUSED = "VALID: Copies overlapped only around a pause,.* A stale write was tried and refused"

@@ -233,6 +233,7 @@ WRITERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", WRITERS)
 def test_a_held_copy_has_not_made_its_write(reports, tmp_path, monkeypatch, form):
     """The write follows its attempt within microseconds, which no poll could catch."""
@@ -251,6 +252,7 @@ def test_a_held_copy_has_not_made_its_write(reports, tmp_path, monkeypatch, form
     asyncio.run(hold_often())
 
 
+@pytest.mark.slow
 def test_aiming_keeps_no_descriptor_for_an_ended_thread(reports, tmp_path):
     """A program may start a thread for each write, and none of those can be held."""
     program = f"""exec {sys.executable} -c 'if True:
@@ -303,6 +305,7 @@ def test_sleeping_and_computing_are_not_stalls(state, ran_s, waited_s, is_stalle
     assert stalls.is_stalled({1: before}, {1: after}, 1.0) is is_stalled
 
 
+@pytest.mark.slow
 def test_a_process_that_is_stopped_from_outside_is_stalled():
     """The meter reads the real /proc."""
     meter = stalls.StallMeter()
@@ -363,6 +366,7 @@ def test_sigterm_reaches_the_program_and_not_its_child(tmp_path, monkeypatch, co
         tree.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "rules"),
     [

@@ -82,6 +82,7 @@ def test_json_for_scripts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
     assert judgement["findings"][0]["ops"] == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", sorted(MODELS.keys() - {"order"}))
 def test_unknown_operation_is_refused(tmp_path, capsys, model):
     """By check and report with its line; the library reports unknown."""
@@ -159,6 +160,7 @@ def test_findings_escape_terminal_controls(tmp_path, capsys):
     assert r"\x1b[2J\nVALID" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["knossos", "porcupine"])
 @pytest.mark.parametrize(
     ("ops", "code"),

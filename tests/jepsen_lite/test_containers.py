@@ -84,6 +84,7 @@ def container(fake: FakeEngine, tmp_path: Path) -> Container:
     return made
 
 
+@pytest.mark.slow
 async def test_a_container_is_a_process(container: Container) -> None:
     """Killed, started, frozen: by the engine's word."""
     assert (container.is_running, container.pid, container.exit_code) == (True, 7, None)

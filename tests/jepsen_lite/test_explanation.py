@@ -243,7 +243,6 @@ def test_user_text_stays_text(tmp_path, capsys):
         assert not re.search("[\x1b\u202e]|\nVALID", text)
 
 
-@pytest.mark.long
 @pytest.mark.needs("playwright", "chromium")
 def test_page_collapses_the_rest(tmp_path):
     """On a phone the violation fits the first screen, and a finding's link opens the timeline."""

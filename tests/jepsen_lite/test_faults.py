@@ -250,6 +250,7 @@ async def test_a_fault_lasts_until_it_is_seen_to_work(tmp_path: Path) -> None:
     assert history.faults[0].verified == "seen"
 
 
+@pytest.mark.slow
 async def test_a_fault_strikes_again_once_the_service_has_recovered(tmp_path: Path) -> None:
     """However long that takes: here every look shows ten operations more."""
     fault = Scripted()
@@ -272,6 +273,7 @@ async def test_a_fault_that_breaks_is_healed(tmp_path: Path) -> None:
     assert not fault.is_on
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "words"),
     [

@@ -26,6 +26,7 @@ def _said(judgement: Judgement) -> set[str]:
     return found or {judgement.verdict.value}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "line"), [pytest.param(name, line, id=line.where) for name, line in LINES]
 )

@@ -153,7 +153,6 @@ def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRu
     assert go(ledger, tmp_path / "out", CELLS, at_once=3) == []
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.timeout(120)
 @forks
@@ -356,6 +355,7 @@ def test_wrong_usage_ends_with_2_and_says_why(
     assert capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_what_cannot_be_started_ends_with_4(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -37,6 +37,7 @@ def for_ever(item: str, tell: Tell) -> Row:
         signal.pause()
 
 
+@pytest.mark.slow
 def test_as_many_at_once_as_asked() -> None:
     """Three meet: each waits for the two others; their lines are shown and their rows arrive."""
     meeting = FORK.Barrier(3)
@@ -52,6 +53,7 @@ def test_as_many_at_once_as_asked() -> None:
     assert {f"{item} waits" for item in range(6)} <= set(shown)
 
 
+@pytest.mark.slow
 def test_never_more_than_asked(tmp_path: Path) -> None:
     """Whoever begins counts who is there."""
 
@@ -91,6 +93,7 @@ def test_what_the_work_raises_ends_all() -> None:
         list(parallel.each(["good", "bad"], refuse, 2, lambda _lines: None))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_ends_all(number: signal.Signals) -> None:
     """Ctrl-C as well as a polite kill; children do not decide for themselves."""

@@ -24,7 +24,7 @@ from jepsen_lite.workloads.recipes import RecipeWorkload
 from tests.support.recipe_bugs import BUGS
 from tests.support.sampling import sampled
 
-pytestmark = [pytest.mark.long, pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 
 BRIEF = {"workers": 4, "time_s": 2.0}
 """With so few workers no client crashes, so the run does not wait for a session to expire."""
@@ -60,7 +60,6 @@ def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path
     assert history.log
 
 
-@pytest.mark.slow
 @pytest.mark.smoke
 def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
     """Faults are in the history with their proof, nodes come back, data agree."""
@@ -72,7 +71,6 @@ def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
     assert all(fault.name == "kill:leader" and fault.verified for fault in faults)
 
 
-@pytest.mark.slow
 def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The observer applies them like the voter, and the order checker replays them."""
     monkeypatch.setattr(large, "EPHEMERALS", (2_000,))  # The CI matrix has the full sizes.
@@ -84,7 +82,6 @@ def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.Mo
     assert {batch.node for batch in history.log} == {"n1", "n2"}
 
 
-@pytest.mark.slow
 def test_members_are_removed_and_come_back(tmp_path: Path) -> None:
     """With an empty disk: a removed node that kept its data would stay out for good."""
     result = go(tmp_path, "membership", nodes=3, time_s=8.0)
@@ -101,7 +98,6 @@ def test_a_workload_is_refused_where_it_cannot_do_its_part(tmp_path: Path) -> No
         go(tmp_path, "membership", cluster="remote", hosts="127.0.0.1:1")
 
 
-@pytest.mark.slow
 def test_a_planted_bug_is_found(tmp_path: Path) -> None:
     """Versions that are not compared: the tool that passes everything proves nothing."""
     result = go(tmp_path, "versions", planted="version-not-compared")

@@ -30,6 +30,7 @@ def source(tmp_path, *nodes, sessions=()):
     return directory.parent
 
 
+@pytest.mark.slow
 def test_everything_that_cannot_be_stored_is_named(tmp_path, target):
     """Nothing is dropped or altered: the import fails until the znodes are excluded."""
     long_name = "/bad/" + "n" * (NAME_BYTES_MAX + 1)
@@ -58,6 +59,7 @@ def test_a_session_timeout_above_the_limit_is_named(tmp_path, target):
     )
 
 
+@pytest.mark.slow
 def test_revocations_in_the_target_are_no_obstacle_and_outlive_a_failure(tmp_path, target):
     """They belong to the server, not to its data."""
     target.directory.mkdir(exist_ok=True)
@@ -79,6 +81,7 @@ def test_damage_leaves_the_target_empty(tmp_path, target):
     assert target.is_empty
 
 
+@pytest.mark.slow
 def test_a_target_with_data_is_left_alone(tmp_path, target):
     """An import refuses it, and a dry run does not touch it."""
     directory = source(tmp_path)
@@ -102,7 +105,6 @@ def wait_gone(client, path):
         assert gone.wait(30), path
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("kazoo")
 def test_sessions_containers_and_ttls_go_on(tmp_path, target):
@@ -241,6 +243,7 @@ def test_a_dry_run_names_everything_that_will_not_work(tmp_path, target):
         assert warning in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("configured", "unusable"),
     [("sha1", "/sha256, but its password was hashed with sha256"), ("sha256", "/sha1, but its")],

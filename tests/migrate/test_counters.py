@@ -15,7 +15,7 @@ from tests.support.cluster.released_servers import Server
 from tests.support.cluster.releases import CURRENT
 from tests.support.zookeeper.files import node, snapshot
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 LAST = 2**31 - 1
 """The last number that ZooKeeper gives."""
 

@@ -25,7 +25,6 @@ from tests.support.zookeeper.ensembles import ZooKeeperEnsemble
 from tests.support.zookeeper.server import QUICK_START, ZooKeeperServer, debian_jars
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.timeout(180),
     pytest.mark.needs("java", "zookeeper.jar", "kazoo"),

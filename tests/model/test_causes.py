@@ -139,6 +139,7 @@ def _verdict(views):
     return found.headline, found.advice, found.healthy, found.ready
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("views", "cause", "says"),
     [
@@ -173,6 +174,7 @@ def test_rewording_every_message_leaves_the_advice_unchanged(views, cause, says)
     assert all(it == first for it in others)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["invented_later", "", None, 7, ["tls"], {"kind": "tls"}])
 @pytest.mark.parametrize("views", [_link, _shortage, _refusal])
 @pytest.mark.parametrize("text", ["something new", OLD, "disk: 0 bytes free, 9 needed"])

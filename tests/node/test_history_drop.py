@@ -105,6 +105,7 @@ def full_trio(*missing):
     return trio
 
 
+@pytest.mark.slow
 def test_a_server_with_space_says_that_the_others_lack_it():
     """Freeing space on this server would not help."""
     reply = full_trio(1_000_000, 1_000_000).leader.client().call(put("/a", b"x"))
@@ -113,6 +114,7 @@ def test_a_server_with_space_says_that_the_others_lack_it():
     assert "too many servers are short of disk space" in reply.body[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "missing", [(1_000_000,) * 3, (1_000_000, 1_000_000), (30_000_000, 1_000_000, 1_000_000)]
 )
@@ -129,6 +131,7 @@ def test_history_makes_room_when_the_cluster_refuses_writes(caplog, missing):
     assert causes == {"writes are refused for lack of disk space"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "missing",
     [
@@ -147,6 +150,7 @@ def test_history_is_kept_if_dropping_it_is_needless_or_would_not_help(missing):
     assert trio.leader.store.machine.history_floor == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing_bytes", range(3_000_000, 9_000_000, 1_000_000))
 def test_history_is_dropped_only_if_writes_then_resume(missing_bytes):
     """Also when nearly all of it would have to go."""

@@ -212,6 +212,7 @@ def test_the_history_of_a_znode_pauses_between_large_blocks(usual, monkeypatch):
     assert seen[:4] == revisions[3::-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("budget", [0, 2 << 20])
 def test_pages_of_a_subtree_end_after_a_few_large_blocks(usual, reads, budget, monkeypatch):
     """They make progress in both directions, even if one block exceeds the budget."""

@@ -29,6 +29,7 @@ def test_untrusted_loopback_is_like_any_other_address(address):
     assert Peer(Single(feature_level=FEATURE_LEVEL), address).call(USERS).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{}, {"trust_loopback": False}, {"auth_required": True}, {"super_digest": "a:b"}]
 )

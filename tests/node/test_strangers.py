@@ -46,7 +46,7 @@ def send(peer: Peer, xid: int, body: list[Any]) -> None:
     peer.single.node.gateway.receive(peer.conn, items)
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(near_requests, min_size=1, max_size=8), st.booleans())
 def test_any_frames(bodies: list[list[Any]], has_session: bool) -> None:
@@ -62,7 +62,7 @@ def test_any_frames(bodies: list[list[Any]], has_session: bool) -> None:
     assert single.client().call(rq.Sync("/")).code == 0
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @given(st.sampled_from(ADMIN_OPERATIONS), admin_arguments)
 @example(rq.MEMBER_CHANGE, RECONFIGURE)
 def test_any_arguments_for_the_leader(op: int, arguments: dict[str, Any]) -> None:

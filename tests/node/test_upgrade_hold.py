@@ -61,6 +61,7 @@ def test_without_a_hold_the_level_rises():
     assert trio.pending() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", range(1, FEATURE_LEVEL))
 @pytest.mark.parametrize("asked", ["leader", "follower"])
 def test_one_follower_holds_the_level_until_it_is_finalized(level, asked):

@@ -126,6 +126,7 @@ def test_a_query_needs_both_the_acl_and_a_role(name):
     assert not reveals(world.steps(name, (ANN, elsewhere)), stat)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acl", [PRIVATE, long_acl("second")], ids=["short", "long"])
 @pytest.mark.parametrize("name", QUERIES)
 def test_what_is_protected_between_any_two_steps_stays_secret(name, acl):
@@ -155,6 +156,7 @@ def test_an_acl_that_is_replaced_during_its_load_is_loaded_in_steps_too(name, mo
     assert max(map(int.__sub__, totals[1:], totals)) < ENTRIES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", QUERIES)
 def test_a_query_ends_although_the_acl_is_replaced_at_every_step(name):
     world = World()

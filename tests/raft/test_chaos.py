@@ -32,7 +32,7 @@ ACTIONS = [
 ]
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.parametrize("membership", [False, True], ids=["fixed", "changing"])
 @pytest.mark.parametrize("size", [3, 5])
 def test_invariants_hold_under_faults(size: int, *, membership: bool) -> None:
@@ -49,7 +49,7 @@ def test_invariants_hold_under_faults(size: int, *, membership: bool) -> None:
     assert served > 300
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @settings(max_examples=25, suppress_health_check=[HealthCheck.too_slow])
 @given(
     seed=st.integers(0, 2**64),
@@ -77,7 +77,6 @@ def test_any_schedule_is_safe(
     chaos.run(2 * SECOND)
 
 
-@pytest.mark.simulation
 def test_a_seed_repeats_its_run() -> None:
     """Same seed, same trace, event for event: a failure can be replayed."""
     traces = []

@@ -139,7 +139,7 @@ class LogMachine(RuleBasedStateMachine):
         assert log.cursor <= min(log.commit, log.stable) <= log.handed <= log.last
 
 
-TestLog = LogMachine.TestCase
+TestLog = pytest.mark.slow(LogMachine.TestCase)
 TestLog.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
 
 

@@ -102,6 +102,7 @@ junk = st.recursive(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", MESSAGE_TYPES.values(), ids=lambda cls: cls.__name__)
 @settings(max_examples=30)
 @given(st.data())
@@ -113,6 +114,7 @@ def test_messages_survive_the_wire(cls: type[Message], data: st.DataObject) -> N
     assert from_wire(msgpack.unpackb(packed)) == message
 
 
+@pytest.mark.slow
 @given(messages, st.lists(junk, min_size=1, max_size=3))
 def test_what_a_newer_version_adds_is_ignored(message: Message, added: list[Any]) -> None:
     """At the end of the message, of a run of entries and of a snapshot's description."""
@@ -121,6 +123,7 @@ def test_what_a_newer_version_adds_is_ignored(message: Message, added: list[Any]
     assert from_wire([*wire, *added]) == message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cls", MESSAGE_TYPES.values(), ids=lambda cls: cls.__name__)
 @settings(max_examples=10)
 @given(st.data())
@@ -187,6 +190,7 @@ def test_memberships_survive_encoding(membership: Membership) -> None:
     assert Membership.decode(membership.encode()) == membership
 
 
+@pytest.mark.slow
 @given(memberships, st.data())
 def test_damaged_memberships_are_refused(membership: Membership, data: st.DataObject) -> None:
     """Cutting or changing bytes gives another membership or a ValueError."""

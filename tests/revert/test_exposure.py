@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -14,6 +15,8 @@ from coord.revert.past import EMPTY
 from coord.revert.plan import plan_revert
 from coord.revert.saved import Saved, compare
 from coord.revert.writes import operation_count, writes_of
+
+pytestmark = pytest.mark.slow
 
 ANN, BOB, EVE = (Acl(ALL, "sasl", it) for it in ("ann", "bob", "eve"))
 """The caller is ann."""

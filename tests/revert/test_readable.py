@@ -119,6 +119,7 @@ def test_the_text_of_version_1():
     assert read(TEXT) == SAMPLE
 
 
+@pytest.mark.slow
 @given(EXPORTS)
 @example(Export(None, {"/": Entry(('"\u200bé' * 5_000).encode()), "/a": Entry(b"a" * 8_192)}))
 @example(Export(None, {"/": Entry(b"\xff" * DATA_BYTES_MAX)}))
@@ -129,6 +130,7 @@ def test_everything_survives_a_round_trip(export):
     assert text.decode().replace("\n", "").isprintable()
 
 
+@pytest.mark.slow
 @given(EXPORTS, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]), st.sampled_from([None, "\t"]))
 def test_other_programs_may_reformat_the_file(export, encoding, indent):
     text = json.dumps(json.loads(write(export)), indent=indent, sort_keys=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -47,6 +48,7 @@ def operations(saved, now, *, is_export=False, only_missing=False):
     return [it for write in writes for it in write.operations if not it.path.endswith(SCRATCH)]
 
 
+@pytest.mark.slow
 @given(trees(), trees(), st.booleans())
 def test_only_missing_only_creates_what_is_missing(saved, now, is_export):
     """Parents come first."""
@@ -58,6 +60,7 @@ def test_only_missing_only_creates_what_is_missing(saved, now, is_export):
         existing.add(operation.path)
 
 
+@pytest.mark.slow
 @given(trees(), trees(), st.booleans(), st.booleans())
 def test_locks_and_ephemerals_are_never_written(saved, now, is_export, only_missing):
     """Neither live nor saved ones, and no persistent znode joins the queue of a live lock."""
@@ -69,12 +72,14 @@ def test_locks_and_ephemerals_are_never_written(saved, now, is_export, only_miss
             assert now.get(parent_of(operation.path), EMPTY).data != MARKS["lock"]
 
 
+@pytest.mark.slow
 @given(trees(), trees())
 def test_an_export_never_deletes(saved, now):
     """It may have been taken with --exclude, or of a smaller subtree."""
     assert not any(isinstance(it, rq.Delete) for it in operations(saved, now, is_export=True))
 
 
+@pytest.mark.slow
 @given(trees(), trees(), st.integers(0, 3))
 def test_saved_revisions_have_no_effect(saved, now, number):
     """They may be those of another cluster."""

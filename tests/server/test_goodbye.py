@@ -81,6 +81,7 @@ async def test_a_client_that_does_not_read_its_answer_loses_it(
         assert await received(asking) < len(ANSWER)
 
 
+@pytest.mark.slow
 async def test_a_client_that_reads_gets_all_of_its_answer(
     server: WordServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:

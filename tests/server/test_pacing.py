@@ -85,6 +85,7 @@ def decoded(single):
     return sum(conn.traffic.received for conn in single.node.gateway.connections)
 
 
+@pytest.mark.slow
 async def test_a_flood_is_decoded_in_slices_and_others_do_not_wait_for_it(single):
     """One read can hold ten thousand requests. None is lost or reordered."""
     floods, other = [Socket(single) for _ in range(3)], Socket(single)

@@ -166,6 +166,7 @@ async def test_a_request_above_the_limit_ends_the_connection(house: House) -> No
     writer.close()
 
 
+@pytest.mark.slow
 async def test_a_reply_may_be_longer_than_what_may_lie_unread(house: House) -> None:
     """One long reply and the events behind it may wait. A client that leaves two is dropped."""
     reply = bytes(2 * CONNECTION_OUTBOX_BYTES_MAX)

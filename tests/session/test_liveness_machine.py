@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -235,7 +236,7 @@ class LivenessMachine(RuleBasedStateMachine):
 
 
 LivenessMachine.TestCase.settings = settings(max_examples=200, stateful_step_count=50)
-TestLiveness = LivenessMachine.TestCase
+TestLiveness = pytest.mark.slow(LivenessMachine.TestCase)
 
 
 def test_a_live_client_on_a_good_network_never_ends() -> None:

@@ -242,7 +242,7 @@ class TrackerMachine(RuleBasedStateMachine):
 
 
 TrackerMachine.TestCase.settings = settings(max_examples=80, stateful_step_count=30)
-TestTracker = TrackerMachine.TestCase
+TestTracker = pytest.mark.slow(TrackerMachine.TestCase)
 
 
 def test_cleared_sessions_are_freed_in_steps() -> None:

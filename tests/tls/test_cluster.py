@@ -18,7 +18,7 @@ from coord_client import connect
 from coord_client.tls import tls_context
 from tests.support.cluster.processes import HOST, Cluster, four_letter_word, free_port
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 
 
 @pytest.fixture

@@ -93,6 +93,7 @@ async def serving(directory, *run, **settings):
             await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki):
     """The server read on, and dropped the connection at HANDSHAKE_BYTES_MAX."""
     data = random.randbytes(4 * accepting.HANDSHAKE_BYTES_MAX)
@@ -107,6 +108,7 @@ async def test_a_large_upload_may_follow_a_handshake_that_waits_for_its_turn(pki
     assert echoed == data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["close", "abort"])
 async def test_the_application_learns_that_the_client_has_closed(pki, monkeypatch, ending):
     """A takeover period starts from it, and a client that crashes sends no close_notify."""
@@ -221,6 +223,7 @@ async def test_reload_keeps_connections_and_survives_bad_files(pki, monkeypatch)
         assert await opened.ask() == b"'CN=alice'"
 
 
+@pytest.mark.slow
 async def test_handshakes_leave_the_loop_to_other_work(pki):
     """Without a scheduler, an iteration runs one handshake step, however many are waiting."""
     context, loop = tls_context(pki.client()), asyncio.get_running_loop()

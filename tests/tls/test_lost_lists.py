@@ -50,6 +50,7 @@ def server(pki):
     return Server(pki)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", ["removed", "older", "other CA", "outdated directory"])
 async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
     """The certificate was let in again without a word. The remedy in the warning works."""
@@ -71,6 +72,7 @@ async def test_a_lost_revocation_is_kept_and_reported(pki, server, loss):
     assert not server.warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_key_ids", [True, False])
 @pytest.mark.parametrize("name", ["old", "new"])
 async def test_a_ca_is_replaced_or_rekeyed(pki, server, name, has_key_ids):
@@ -114,6 +116,7 @@ async def test_a_list_by_an_unknown_key_of_a_trusted_name_is_reported(pki, serve
     assert not server.warnings
 
 
+@pytest.mark.slow
 async def test_only_a_later_list_of_the_same_scope_lifts_a_hold(pki, server, caplog):
     """CAs drop expired certificates in the same way, which must not cause a lasting warning."""
     ca = Party("ca")

@@ -157,6 +157,7 @@ async def test_a_half_written_file_closes_nothing(pki, old, rest):
         assert await is_served(connection)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "stays"),
     [

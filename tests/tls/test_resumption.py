@@ -39,6 +39,7 @@ def visit(port, context, session):
     return None, None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize(
     ("listener", "auth"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, cast
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -186,7 +187,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
 
 RegistryMachine.TestCase.settings = settings(max_examples=60, stateful_step_count=30)
-TestRegistry = RegistryMachine.TestCase
+TestRegistry = pytest.mark.slow(RegistryMachine.TestCase)
 
 
 def test_replay_follows_the_same_rules() -> None:

@@ -94,7 +94,6 @@ async def lose_coord(traffic, directory, hosts):
         await traffic.wait_greeting(client, "back")
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.needs("haproxy")
 @pytest.mark.timeout(400)

@@ -188,7 +188,6 @@ async def test_a_new_template_is_adopted_by_a_task_that_waits_for_the_group(clie
         await wait_current("1new", a, b)
 
 
-@pytest.mark.long
 @pytest.mark.integration
 @pytest.mark.parametrize(
     "tool", [pytest.param(tool, marks=pytest.mark.needs(tool)) for tool in ("haproxy", "nginx")]

@@ -74,6 +74,7 @@ async def test_a_service_without_instances_is_reported(client, dest):
     assert renderer.said("no_instances") == ["service wbe has no instances under /services"]
 
 
+@pytest.mark.slow
 async def test_a_burst_causes_one_reload(client, dest):
     """Coalescing waits for a pause, so the file goes straight to the last value."""
     await client.create("/value", b"start")

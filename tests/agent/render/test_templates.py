@@ -282,6 +282,7 @@ def persistent(client, dest, persistence="60", **settings):
     )
 
 
+@pytest.mark.slow
 async def test_persistent_clients_leave_a_draining_server(client, setting):
     """The kernel kept them on it at weight 0. The file is written even if the setting cannot be."""
 
@@ -311,6 +312,7 @@ async def test_persistent_clients_leave_a_draining_server(client, setting):
         await until(lambda: renderer.state == "current")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "commands",
     [
@@ -332,6 +334,7 @@ async def test_a_file_that_is_not_in_force_leaves_the_kernel_alone(client, setti
     assert setting.read_text() == "0\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["etc/keepalived", "usr/local/etc/keepalived/conf.d"])
 async def test_a_file_in_keepaliveds_directory_needs_no_reload_command(client, setting, name):
     """Something else, such as a path unit or the script that renders it, may reload keepalived."""

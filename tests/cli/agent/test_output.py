@@ -39,7 +39,6 @@ def registering(cluster, stdout):
             process.kill()
 
 
-@pytest.mark.long
 async def test_a_full_pipe_does_not_stop_the_task(coord_cluster):
     """The first event used to block the event loop, and the session then expired."""
     reader, writer = os.pipe()
@@ -57,7 +56,6 @@ async def test_a_full_pipe_does_not_stop_the_task(coord_cluster):
     os.close(writer)
 
 
-@pytest.mark.long
 def test_an_outage_is_logged(coord_cluster):
     """Its start and its end, but not the first connection."""
     with registering(coord_cluster, subprocess.PIPE) as process:

@@ -105,6 +105,7 @@ def test_extreme_latencies_have_their_bucket() -> None:
 # --- load ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", WORKS)
 @fast_in_virtual_time
 async def test_work_is_what_it_is_called(work: str) -> None:
@@ -131,6 +132,7 @@ async def test_work_is_what_it_is_called(work: str) -> None:
     assert set(cluster.levels) <= {ReadLevel.STALE}
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_failed_requests_are_counted_and_slow_the_worker(
     monkeypatch: pytest.MonkeyPatch,

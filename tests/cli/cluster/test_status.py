@@ -115,6 +115,7 @@ def _status_of_cluster(monkeypatch, fields_at, *words, voters=3):
     return done, next(rounds[3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_moving", [True, False])
 def test_servers_of_an_earlier_release_are_asked_twice(monkeypatch, is_moving):
     """Under load, a healthy follower and one that has just stopped look alike in one answer."""
@@ -128,6 +129,7 @@ def test_servers_of_an_earlier_release_are_asked_twice(monkeypatch, is_moving):
     assert json.loads(done.stdout)["healthy"] is is_moving
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("behind", "code"), [({1, 2}, 0), (range(1, 10**9), 69)])
 def test_waiting_is_not_ended_by_one_healthy_status(monkeypatch, behind, code):
     """A server that has begun to fall behind still counts for a moment."""
@@ -142,6 +144,7 @@ def test_waiting_is_not_ended_by_one_healthy_status(monkeypatch, behind, code):
     assert ("do not stop a server" in done.stderr) is bool(code)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("silent", "code"), [({1}, 0), (range(1, 10**9, 2), 69)])
 def test_waiting_allows_no_stop_while_a_voter_often_falls_silent(monkeypatch, silent, code):
     """It catches up between the silences, but a leader that depended on it would step down."""

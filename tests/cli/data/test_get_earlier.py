@@ -43,6 +43,7 @@ def run(hosts, *argv, fails=False):
     return result.output
 
 
+@pytest.mark.slow
 def test_an_earlier_read_returns_what_a_read_returned_then(client, monkeypatch):
     """The whole Stat too, except for pzxid, with pages that end inside transactions."""
     monkeypatch.setattr(subtree_history, "SCANNED_MAX", 7)

@@ -43,6 +43,7 @@ def acls_below(world, path="/app"):
     return {acl for name, (_, acl) in world.tree(path).items() if name != path}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argv", CREATES, ids=" ".join)
 def test_a_script_is_warned_and_gets_the_released_result(world, argv):
     warned = world.run(*argv, **AS_ANN)
@@ -57,6 +58,7 @@ def test_a_script_is_warned_and_gets_the_released_result(world, argv):
     assert acls_below(world) == {OPEN}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argv", CREATES, ids=" ".join)
 def test_inherit_protects_every_new_znode(world, argv):
     assert not world.run(*argv, "--inherit-acl", **AS_ANN).stderr
@@ -193,6 +195,7 @@ def on_terminal(world, script, answer):
     return screen.decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "acls"), [(b"\n", {(ANN,)}), (b"n\n", {OPEN}), (b"\x04", set())]
 )
@@ -203,6 +206,7 @@ def test_a_person_is_asked(world, answer, acls):
     assert acls_below(world) == acls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", ["coord create /app/a; true", "exec coord create /app/a"])
 def test_a_script_on_a_terminal_is_not_asked(world, script):
     """The second is how `docker exec -t` runs a command, which would wait forever."""

@@ -254,6 +254,7 @@ def test_acls_are_restored_in_an_order_that_permits_the_writes(world):
     assert world.tree() == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.parametrize("how", ["set", "recreate", "acl"])
 def test_a_change_during_the_prompt_is_not_overwritten(world, monkeypatch, request, how, is_large):

@@ -223,6 +223,7 @@ def test_a_copy_to_another_cluster_path_and_chroot(site, kind):
         assert list(other.tree("/prod")) == ["/prod", "/prod/app", "/prod/app/db"]
 
 
+@pytest.mark.slow
 @KINDS
 def test_damage_anywhere_changes_nothing(site, kind):
     """Every byte of an export; both ends and a sample of a backup."""
@@ -250,6 +251,7 @@ def test_damage_anywhere_changes_nothing(site, kind):
     assert site.tree() == {}
 
 
+@pytest.mark.slow
 def test_a_directory_is_searched_by_contents(site):
     """Whatever else it holds, and never past a damaged backup that may be the right one."""
     files, times = [], [site.mark()]
@@ -337,6 +339,7 @@ def test_contradictory_options_are_refused(site):
         site.run("revert", "/app", *line.split(), code=2)
 
 
+@pytest.mark.slow
 def test_files_are_read_on_windows_without_the_server_extra(site):
     """In an interpreter from which what those lack has been removed."""
     site.make(app=b"1")
@@ -398,6 +401,7 @@ def test_containers_of_busy_locks_do_not_stop_a_restore(site, monkeypatch, sourc
     assert site.client.get("/app/mixed/config").data == b"1"
 
 
+@pytest.mark.slow
 def test_an_export_needs_no_server_extra(site):
     """Copying from staging to production is done from a workstation."""
     site.make(app=b"1")
@@ -435,6 +439,7 @@ def finish_jobs(site, count):
     return int(path[-10:])
 
 
+@pytest.mark.slow
 @KINDS
 @pytest.mark.parametrize("is_recreated", [False, True])
 def test_numbers_issued_after_the_file_are_not_issued_again(site, kind, is_recreated):
@@ -458,6 +463,7 @@ def test_a_counter_that_nothing_knows_is_a_warning(site):
         assert "warning: /app/q may issue sequence numbers" in other.restore(file).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["history", "backup", "export"])
 @pytest.mark.parametrize("transactions", [1, 3])
 def test_the_command_printed_after_ctrl_c_finishes_the_counter(

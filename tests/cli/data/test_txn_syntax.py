@@ -175,6 +175,7 @@ def test_any_value_survives_quoting_by_a_program(value) -> None:
         assert txn_syntax.parse_line(f"set /a {written}").data == value.encode()
 
 
+@pytest.mark.slow
 @given(st.dictionaries(_AWKWARD, st.lists(_AWKWARD)), st.sampled_from([None, 2]))
 def test_any_json_object_survives(document, indent) -> None:
     value = json.dumps(document, indent=indent, ensure_ascii=False)

@@ -144,7 +144,6 @@ def _is_ready(address: str) -> bool:
     return False
 
 
-@pytest.mark.long
 def test_killed_node_comes_back_and_the_data_stays(tmp_path: Path) -> None:
     """A killed node is restarted; all ends with SIGTERM; the next run finds what was written."""
     port = dev_port(3)
@@ -165,7 +164,6 @@ def test_killed_node_comes_back_and_the_data_stays(tmp_path: Path) -> None:
         assert found.stdout == "value", found.stderr
 
 
-@pytest.mark.long
 def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
     """Started by a shell as a background job, SIGINT is inherited as ignored; it stops all the
     same, within its promise.
@@ -177,7 +175,6 @@ def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
     assert not any(map(is_running, pids))
 
 
-@pytest.mark.long
 def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
     """A supervisor killed by SIGKILL leaves no process and no stale lock: it starts again."""
     port = dev_port(3)
@@ -191,7 +188,6 @@ def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
         assert dev.run("ls").returncode == 0
 
 
-@pytest.mark.long
 def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
     """With two of three nodes dead: who is missing, what is needed, exit 69; stale reads work."""
     with _dev(tmp_path, dev_port(3), "--no-restart") as dev:
@@ -214,7 +210,6 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
     assert written.returncode == exits.UNAVAILABLE, written.stderr
 
 
-@pytest.mark.long
 def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
     """The three lines that `coord dev` ends with, each pasted into a shell of its own."""
     process = subprocess.Popen(
@@ -247,7 +242,6 @@ def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
     assert "I lead, token" in results[2].stdout
 
 
-@pytest.mark.long
 def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
     """One session through the commands, as a person would use them."""
     with _dev(tmp_path, dev_port(3)) as dev:
@@ -292,7 +286,6 @@ def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
         assert dev.run("delete", "-r", "/jobs").returncode == 0
 
 
-@pytest.mark.long
 def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> None:
     """`coord dev stop 3` ends one node in good order while the rest serves; `start` brings it
     back; settings reach the nodes; when nothing runs any more, the commands say so."""
@@ -320,7 +313,6 @@ def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> N
     assert "coord dev is not running in" in gone.stderr
 
 
-@pytest.mark.long
 def test_acls_of_a_real_cluster(tmp_path: Path) -> None:
     """What an ACL keeps from strangers its user can do, who proves himself by file or variable."""
     auth = tmp_path / "alice"
@@ -361,7 +353,6 @@ def test_program_of_the_readme_elects_a_leader(tmp_path: Path) -> None:
     assert line.startswith("leading, token ")
 
 
-@pytest.mark.long
 def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
     """`coord elect` keeps its leadership while the node that leads the cluster is killed, and its
     command can still write under its token.
@@ -392,7 +383,6 @@ def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
         assert dev.run("get", "/state").stdout == "after"
 
 
-@pytest.mark.long
 def test_tls_needs_no_preparation(tmp_path: Path) -> None:
     """The certificates are made, and a command without them is told what is missing."""
     dev = Dev(tmp_path, dev_port(3), "--nodes", "1", "--tls")

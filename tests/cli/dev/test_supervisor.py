@@ -64,6 +64,7 @@ def pid_of(running: Running) -> int | None:
     return running.pid
 
 
+@pytest.mark.slow
 async def test_killed_node_is_restarted_and_reported(tmp_path: Path) -> None:
     """A node that dies is reported with its signal, then runs again under a new process."""
     events: list[dict[str, Any]] = []
@@ -82,6 +83,7 @@ async def test_killed_node_is_restarted_and_reported(tmp_path: Path) -> None:
     assert new not in {None, old}
 
 
+@pytest.mark.slow
 async def test_without_restart_it_ends_with_its_last_node(tmp_path: Path) -> None:
     """With --no-restart a dead node stays dead; when all are, there is nothing to supervise."""
     events: list[dict[str, Any]] = []
@@ -94,6 +96,7 @@ async def test_without_restart_it_ends_with_its_last_node(tmp_path: Path) -> Non
     assert {(event["event"], event["id"]) for event in events} == {("exit", 1), ("exit", 2)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["plain", "stubborn"])
 async def test_stop_leaves_no_process(tmp_path: Path, behaviour: str) -> None:
     """Every node ends with the supervisor, also one that ignores SIGTERM; it is no exit event."""
@@ -106,6 +109,7 @@ async def test_stop_leaves_no_process(tmp_path: Path, behaviour: str) -> None:
     assert events == []
 
 
+@pytest.mark.slow
 async def test_stop_reaches_a_frozen_node(tmp_path: Path) -> None:
     """A node stopped by SIGSTOP is continued, so that it can end."""
     async with _supervised(tmp_path, []) as supervisor:
@@ -116,6 +120,7 @@ async def test_stop_reaches_a_frozen_node(tmp_path: Path) -> None:
     assert supervisor.running[0].exits == [-signal.SIGTERM]
 
 
+@pytest.mark.slow
 async def test_node_stopped_on_purpose_stays_stopped(tmp_path: Path) -> None:
     """It gets SIGTERM, is not restarted by itself, and runs again when it is asked for; repeating
     either changes nothing."""
@@ -142,6 +147,7 @@ async def test_node_stopped_on_purpose_stays_stopped(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_usable", [True, False])
 async def test_a_stopped_node_may_lose_its_directory(tmp_path: Path, is_usable: bool) -> None:
     """It is started with an empty one; if that cannot be made, the others run on all the same."""
@@ -159,6 +165,7 @@ async def test_a_stopped_node_may_lose_its_directory(tmp_path: Path, is_usable: 
         assert second.node.log_file.exists() is is_usable
 
 
+@pytest.mark.slow
 async def test_all_nodes_may_be_stopped(tmp_path: Path) -> None:
     """A cluster without a running node is still there to be started, also without restarts, also
     if they ignore SIGTERM."""
@@ -172,6 +179,7 @@ async def test_all_nodes_may_be_stopped(tmp_path: Path) -> None:
     assert [event["event"] for event in events] == ["stop", "stop", "start"]
 
 
+@pytest.mark.slow
 async def test_node_that_ended_by_itself_can_be_started(tmp_path: Path) -> None:
     """Without restarts, a killed node waits for its start."""
     events: list[dict[str, Any]] = []
@@ -186,6 +194,7 @@ async def test_node_that_ended_by_itself_can_be_started(tmp_path: Path) -> None:
     assert [event["event"] for event in events] == ["exit", "start"]
 
 
+@pytest.mark.slow
 async def test_stop_ends_the_wait_for_a_restart(tmp_path: Path) -> None:
     """A node that just died and would be restarted is not, once it was asked to stop."""
     events: list[dict[str, Any]] = []

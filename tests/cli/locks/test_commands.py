@@ -129,6 +129,7 @@ def test_hold_is_released_at_the_end(service: Service) -> None:
     assert tokens[0] < tokens[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stubborn", [False, True], ids=["obedient", "stubborn"])
 def test_lost_hold_ends_the_command(service: Service, stubborn: bool, caplog) -> None:
     """When the session has expired the command is killed, whatever it thinks of signals."""
@@ -148,6 +149,7 @@ def test_signal_reaches_the_command(service: Service) -> None:
     assert result.exit_code == exits.of_signal(signal.SIGTERM)
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> None:
     """Deleting the holder znode does not pass the lock on while the kill is under way."""

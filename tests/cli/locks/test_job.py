@@ -78,6 +78,7 @@ def _all_gone(process, timeout_s=0):
     return bool(poll.poll(timeout_s * 1_000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("victims", "number", "code"),
     [
@@ -108,6 +109,7 @@ def _kill_together(*pids):
         os.close(handle)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victims", ["coord backup", "coord guardian", "backup guardian"])
 def test_one_surviving_supervisor_is_enough(start, victims):
     """Any two of the three processes may be killed."""
@@ -139,6 +141,7 @@ def test_leftovers_are_killed_even_if_the_helpers_were_stopped(start):
     assert _all_gone(process)
 
 
+@pytest.mark.slow
 def test_lease_expires_while_coord_is_stopped(start):
     """The guardian needs no help from coord."""
     process = start("setsid sh -c 'echo $$; exec sleep 300' & wait", LEASE="3")
@@ -192,6 +195,7 @@ def test_process_group_is_killed_on_other_systems(start, tmp_path):
     assert _all_gone(process, 20)
 
 
+@pytest.mark.slow
 def test_inherited_child_is_left_alone(start):
     """After ``other & exec coord lock``, coord has a child that is not part of the job."""
     prefix = ["sh", "-c", 'sleep 300 >/dev/null & echo $!; exec "$@"', "sh"]
@@ -205,6 +209,7 @@ def test_inherited_child_is_left_alone(start):
     os.kill(bystander, signal.SIGKILL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_stop_signal_works_although_the_caller_ignores_it(start, number):
     """A script starts ``coord lock ... &`` with SIGINT ignored."""
@@ -229,6 +234,7 @@ print("terminated, then", signal.sigtimedwait(wanted, 0.2))
 """
 
 
+@pytest.mark.slow
 def test_signals_arrive_once(start):
     """Even if they are sent to coord's whole process group."""
     process = start('exec "$PYTHON" -c "$PROGRAM"', PYTHON=sys.executable, PROGRAM=REPORT_SIGNALS)
@@ -241,6 +247,7 @@ def test_signals_arrive_once(start):
     assert process.communicate()[0] == b"terminated, then None\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapper", ["", "setsid"])
 def test_workers_get_one_sigterm_and_time_to_handle_it(start, wrapper):
     """Their parent shell dies at once."""
@@ -253,6 +260,7 @@ def test_workers_get_one_sigterm_and_time_to_handle_it(start, wrapper):
     assert process.returncode == 143
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "argv",
     [

@@ -82,6 +82,7 @@ def test_background_job_stops_for_input_and_can_be_killed(shell):
     shell.expect("kill %1\n", "Exit 143")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", "| cat", "< /dev/null"])
 def test_resize_and_suspend_reach_the_job(shell, suffix):
     """Whether the job or coord is in the foreground."""
@@ -100,6 +101,7 @@ def test_pager_keeps_the_keyboard(shell):
     shell.expect("\x03", PROMPT)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapper", ["", "timeout 300"])
 def test_job_in_a_pipeline_gets_the_keyboard_when_it_reads(shell, wrapper):
     """timeout(1) does not stop when its child does."""

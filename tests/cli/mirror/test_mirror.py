@@ -96,6 +96,7 @@ def test_deletion_needs_the_flag(client):
     assert read("out") == {"a": b"1", "d/b": b"2", "live/e": b""}
 
 
+@pytest.mark.slow
 def test_limits_are_checked_first(client):
     """Every offending file is named. What is within the limits is split into transactions."""
     write("bad", {"a": b"1", "y\n": b"", "z": bytes(DATA_BYTES_MAX + 1)})

@@ -29,7 +29,6 @@ def _run(*arguments):
     return CliRunner().invoke(root, arguments, catch_exceptions=False)
 
 
-@pytest.mark.long
 @pytest.mark.integration
 def test_one_reachable_server_is_enough(tmp_path):
     """The advertised client addresses lead nowhere, as from outside a container network."""

@@ -55,6 +55,7 @@ def test_the_same_effect_is_no_difference(one, other):
     assert [it.level for it in _checked(_sent(one), _sent(other))] == [OK]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("older", [(2,), (1, 2)])
 def test_an_unreported_setting_is_never_called_equal(older):
     """This holds for every setting, even if no server reports it."""

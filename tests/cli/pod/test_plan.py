@@ -85,6 +85,7 @@ class Model:
         return step
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     ROLES | st.just(dict.fromkeys(ALL, "voter")),

@@ -153,8 +153,6 @@ async def test_an_api_server_of_another_ca_is_refused(pods, tmp_path):
         await api.replicas()
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_cluster_grows_shrinks_and_grows_on_the_old_volumes(pods):
     """The leader is among the servers that leave."""
     pods.declare(1)
@@ -193,8 +191,6 @@ def test_a_cluster_grows_shrinks_and_grows_on_the_old_volumes(pods):
     assert len(list(pods.root.glob("2/node.removed-*/log"))) == 1
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
     """The restore follows an interrupted one, and a wrong file name."""
     pods.declare(1)
@@ -229,8 +225,6 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
     pods.wait_logged(1, f"bootstrap.replaces={pods.recorded()}")
 
 
-@pytest.mark.slow
-@pytest.mark.long
 @pytest.mark.parametrize("is_api_down", [False, True])
 def test_a_replaced_cluster_comes_back_only_with_its_first_volume(pods, is_api_down):
     """Growing onto its other volumes would give it a quorum again."""
@@ -293,8 +287,6 @@ def test_a_damaged_log_is_left_to_the_server(tmp_path):
     assert volume.cluster_of(tmp_path) == ""
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_failed_import_is_logged_with_its_error(pods):
     """The command's last line is only a hint."""
     pods.declare(1, zookeeper=f"{HOST}:{free_port()}")
@@ -334,8 +326,6 @@ def test_loading_a_backup_keeps_data_that_was_set_aside(tmp_path):
     assert any(tmp_path.glob("node.removed-*/quarantine/1"))
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_script_can_still_add_members_after_kubectl_scale(pods):
     """These are the steps of release 0.4.0. Once the values agree, the pods do the rest."""
     pods.declare(1)
@@ -354,8 +344,6 @@ def test_a_script_can_still_add_members_after_kubectl_scale(pods):
     pods.wait_voters(3)
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_pending_pod_leaves_one_voter_and_the_api_in_peace(pods):
     """The second server got a vote at once, and its loss then stopped all writes."""
     pods.declare(1)
@@ -380,8 +368,6 @@ def test_a_pending_pod_leaves_one_voter_and_the_api_in_peace(pods):
     assert len(promotion.findall(pods.log(1))) == 1
 
 
-@pytest.mark.slow
-@pytest.mark.long
 def test_a_cluster_that_is_declared_to_exist_is_not_created_in_a_new_namespace(pods):
     """Not even with ``replaces`` from an earlier recovery. A recorded one can still be replaced."""
     pods.declare(1, exists=True, replaces="ab" * 16)
@@ -401,7 +387,6 @@ def test_a_cluster_that_is_declared_to_exist_is_not_created_in_a_new_namespace(p
     wait(lambda: pods.recorded() != lost)
 
 
-@pytest.mark.slow
 def test_the_hooks_notice_makes_a_server_unready_until_it_restarts(pods):
     """A container that restarts keeps its /tmp."""
     pods.declare(1)

@@ -78,6 +78,7 @@ def test_a_subject_that_could_never_match_is_refused(coord_cluster):
         run(*add, right, f"user{number}")
 
 
+@pytest.mark.slow
 async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog):
     """It keeps reconnecting, which would otherwise look like an idle watch or an outage."""
     host = next(iter(coord_cluster.servers.values()))
@@ -136,7 +137,6 @@ async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
         assert [user["name"] for user in await two.admin.users()] == names
 
 
-@pytest.mark.long
 @pytest.mark.integration
 def test_lockout_recovery_and_restore(tmp_path):
     """The manual's procedure works, and accounts survive a crash, a backup and a restore."""

@@ -49,6 +49,7 @@ def test_init_makes_all_that_servers_and_clients_need(certs, tmp_path):
     assert {file.stat().st_mode & 0o777 for file in files} == {0o600}
 
 
+@pytest.mark.slow
 def test_init_replaces_only_what_needs_it(certs, tmp_path, monkeypatch):
     """Other hosts, a damaged key or old age cause a new certificate; the CA always stays."""
     wanted = ["init", "--server", "1=a", "--server", "2=b", "--client", "alice"]
@@ -113,6 +114,7 @@ def serial(cert_dir):
     return x509.load_pem_x509_certificate((cert_dir / "tls.crt").read_bytes()).serial_number
 
 
+@pytest.mark.slow
 def test_revoking_a_name_covers_its_replaced_certificates(certs, tmp_path):
     """They are still valid. A name that begins alike is not affected."""
     certs("init", "--server", "1", "--client", "al", "--client", "al.ice")

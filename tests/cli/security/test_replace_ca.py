@@ -70,6 +70,7 @@ async def admits(tls, directory):
         return await is_served(await connect(port, directory))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_browser_files")
 @pytest.mark.parametrize("seed", sampled(range(6), [0]))
 async def test_the_procedures_work_in_any_order(operator, seed):
@@ -110,6 +111,7 @@ async def test_the_procedures_work_in_any_order(operator, seed):
     assert "a.example" in tls.http_names
 
 
+@pytest.mark.slow
 async def test_the_old_ca_is_useless_afterwards(operator):
     """Its key is gone too. A CA that the operator added stays."""
     old, key = operator.install("alice"), (operator.certs / "ca.key").read_bytes()
@@ -137,6 +139,7 @@ def test_a_repeated_or_misplaced_step_changes_nothing(operator):
             assert operator.files() == before
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_browser_files")
 @pytest.mark.parametrize("step", STEPS)
 async def test_a_step_can_be_interrupted_at_any_file(operator, monkeypatch, step):
@@ -170,6 +173,7 @@ async def test_a_step_can_be_interrupted_at_any_file(operator, monkeypatch, step
     assert limit > 5
 
 
+@pytest.mark.slow
 def test_an_expired_ca_can_be_replaced(operator, monkeypatch):
     """Every other command refuses it, and says so."""
     later_s = time.time() + 4_000 * 86_400
@@ -181,6 +185,7 @@ def test_an_expired_ca_can_be_replaced(operator, monkeypatch):
     assert operator.run("replace-ca", "finish")["CN=eve"] == "revoked"
 
 
+@pytest.mark.slow
 def test_a_lost_list_or_a_damaged_record_stops_the_replacement(operator):
     """Without the list, revoked holders would be let back in."""
     operator.run("revoke", "--client", "eve")
@@ -191,6 +196,7 @@ def test_a_lost_list_or_a_damaged_record_stops_the_replacement(operator):
     assert "is damaged" in operator.run("replace-ca", "switch", code=78)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("options", "days"), [((), [7, 1_000, 730]), (["--days=9"], [9, 9, 9])])
 def test_certificates_keep_their_lifetime(operator, options, days):
     """A week's certificate became valid for two years. One that ended with the CA is not short."""

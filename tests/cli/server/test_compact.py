@@ -82,6 +82,7 @@ def run(directory, *flags):
     return CliRunner().invoke(compact_command, ["--dir", str(directory), *flags])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unapplied", [0, 5])
 def test_the_files_shrink_and_nothing_is_lost(tmp_path, unapplied):
     """The new tree is trusted, and can also be rebuilt from what is left."""
@@ -102,6 +103,7 @@ def test_the_files_shrink_and_nothing_is_lost(tmp_path, unapplied):
     assert contents(machine) == expected
 
 
+@pytest.mark.slow
 def test_a_power_loss_after_any_log_commit_loses_nothing(tmp_path, monkeypatch):
     """Each copy is the directory as a crash would leave it, with a tree that is not trusted."""
     machine, expected = stopped_server(tmp_path / "data", unapplied=30)
@@ -125,6 +127,7 @@ def test_a_power_loss_after_any_log_commit_loses_nothing(tmp_path, monkeypatch):
         assert contents(DirectoryMachine(copy)) == expected
 
 
+@pytest.mark.slow
 def test_a_damaged_snapshot_does_not_replace_a_sound_tree(tmp_path):
     """Nothing was written since the newest snapshot, so a server would not take another."""
     machine = DirectoryMachine(tmp_path)
@@ -151,6 +154,7 @@ input()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commits", [0, 1])
 def test_a_reader_that_outlives_its_server_does_no_harm(tmp_path, commits):
     """A killed server leaves its periodic check of the log running. The parity of the last
@@ -170,6 +174,7 @@ def test_a_reader_that_outlives_its_server_does_no_harm(tmp_path, commits):
         reader.communicate(b"\n")
 
 
+@pytest.mark.slow
 def test_it_says_why_the_old_tree_was_not_used(tmp_path):
     """The server can no longer log the reason, which may call for a check of the data."""
     machine, expected = stopped_server(tmp_path / "data")
@@ -180,6 +185,7 @@ def test_it_says_why_the_old_tree_was_not_used(tmp_path):
     assert contents(machine) == expected
 
 
+@pytest.mark.slow
 def test_it_says_when_history_holds_the_space(tmp_path):
     """Compacting alone frees little after a mass delete."""
     store = bootstrapped(DirectoryMachine(tmp_path))

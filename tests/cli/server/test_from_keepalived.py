@@ -222,6 +222,7 @@ def test_settings_and_syntax(run, lines, key, value):
     assert tomllib.loads(run(INSTANCE.format(lines)).stdout)["vip"][0].get(key) == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "keywords"),
     [

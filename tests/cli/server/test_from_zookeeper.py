@@ -302,7 +302,6 @@ def test_bad_input_is_refused(more, flags, message):
     assert SECRET not in str(raised.value)
 
 
-@pytest.mark.long
 @pytest.mark.integration
 async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
     """Each server's file knows only its own client port, yet clients learn all of them."""

@@ -23,6 +23,7 @@ def backup(tmp_path):
     return tmp_path / "b"
 
 
+@pytest.mark.slow
 def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
     """Exit code 74 made an intact backup look lost."""
     (python := tmp_path / "python").touch()
@@ -33,6 +34,7 @@ def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
         assert f"cannot start {python}: Permission denied" in done.stderr
 
 
+@pytest.mark.slow
 def test_verify_suggests_the_servers_of_a_dev_directory(tmp_path):
     """It suggested *.snapshot, which matches nothing there."""
     server = FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path / "node-1")
@@ -49,6 +51,7 @@ def test_backup_names_the_missing_quorum(coord_cluster, tmp_path):
     assert "--allow-stale" in done.stderr
 
 
+@pytest.mark.slow
 def test_an_isolated_restore_is_private_and_has_no_other_servers(tmp_path, backup):
     """The directory was readable by all users, and the advice was to start "the others"."""
     done = run("restore", backup, "--dir", tmp_path / "data", "--isolated", "--id", 1)

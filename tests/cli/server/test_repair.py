@@ -38,6 +38,7 @@ def repair(directory: Path, *flags: str) -> Result:
     return CliRunner().invoke(root, ["repair", "--dir", str(directory), "--hosts", NOBODY, *flags])
 
 
+@pytest.mark.slow
 def test_a_sound_directory(directory: Path) -> None:
     """Every part is named, and nothing is done."""
     done = repair(directory)
@@ -55,6 +56,7 @@ def test_a_directory_in_use_is_left_alone(directory: Path) -> None:
     assert "in use by process" in done.output
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_reported_and_kept(directory: Path) -> None:
     """With --check, and while nobody says that the directory is not needed; --force clears it."""
     (directory / LOG / DATA_FILE).write_bytes(b"no pages")
@@ -108,6 +110,7 @@ def test_a_learner_is_no_majority(directory: Path, monkeypatch: pytest.MonkeyPat
     assert (directory / LOG / DATA_FILE).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_caught_up", "code"), [(False, 69), (True, 0)])
 def test_a_peer_that_is_behind_is_no_majority(directory, monkeypatch, is_caught_up, code):
     """A leader and a follower that only answered were enough, which left one copy of the data."""

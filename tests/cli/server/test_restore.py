@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner, Result
 
 from coord.cli.common.output import moment
 from coord.cli.root import root
 from tests.support.store.store_fixtures import DirectoryMachine, bootstrapped, grow
+
+pytestmark = pytest.mark.slow
 
 
 def _restore(source: Path, target: Path, *flags: str) -> Result:

@@ -84,6 +84,7 @@ def names(directory):
     return {path.name for path in directory.iterdir()}
 
 
+@pytest.mark.slow
 def test_only_the_servers_data_moves_and_it_can_be_restored(data):
     before, inode = znodes(data), data.stat().st_ino
 
@@ -106,6 +107,7 @@ def test_a_server_that_was_started_empty_is_no_source(data):
     assert str(data / "quarantine" / "1") in coord(*in_place(data), code=74).output
 
 
+@pytest.mark.slow
 def test_each_restore_in_place_takes_the_newest_data(data):
     for number in 1, 2, 3:
         newest = znodes(data, create=f"/write-{number}")
@@ -140,6 +142,7 @@ def test_the_next_command_removes_what_a_killed_restore_was_building(data, tmp_p
     assert "unfinished.new" not in names(new)
 
 
+@pytest.mark.slow
 def test_a_repeated_restore_still_waits_for_the_cluster_that_had_clients(data):
     coord(*in_place(data), "--session-wait", "90")
     coord(*in_place(data))
@@ -249,6 +252,7 @@ def test_an_interrupted_command_loses_nothing_and_can_be_repeated(data, monkeypa
         assert znodes(Path(said["quarantine"])) == before
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
 @pytest.mark.parametrize("command", [set_aside, in_place])
 @pytest.mark.parametrize("is_volume_roots", [False, True])

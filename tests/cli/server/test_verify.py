@@ -33,6 +33,7 @@ def state_of(directory):
     }
 
 
+@pytest.mark.slow
 def test_backups_are_described_or_their_damage_is_named(tmp_path):
     """One damaged file does not hide the others, and decides the exit code."""
     data = gzip.decompress(BACKUP.read_bytes())
@@ -57,6 +58,7 @@ def restore(source, directory):
     return CliRunner().invoke(root, ["restore", str(source), "--dir", str(directory)])
 
 
+@pytest.mark.slow
 def test_a_backup_compressed_with_gzip_is_verified_and_restored(tmp_path):
     """The new directory is intact too, before any server has used it."""
     done = verify(BACKUP, "--json")
@@ -67,6 +69,7 @@ def test_a_backup_compressed_with_gzip_is_verified_and_restored(tmp_path):
     assert verify(tmp_path / "data").exit_code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", ["before compression", "after compression"])
 def test_damage_in_a_compressed_backup_names_that_file(tmp_path, cut):
     """The temporary copy is of no use to the reader."""
@@ -112,6 +115,7 @@ def test_an_export_is_checked_as_one(tmp_path):
     assert "coord import file" in restore(good, tmp_path / "data").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
 def test_a_directory_is_not_changed(tmp_path, ending):
     """Not even by creating a missing lock or commit floor."""
@@ -126,6 +130,7 @@ def test_a_directory_is_not_changed(tmp_path, ending):
     assert state_of(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_a_damaged_log_is_named(tmp_path):
     """With the command that repairs it."""
     (FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path) / "log" / "data.mdb").write_bytes(
@@ -137,6 +142,7 @@ def test_a_damaged_log_is_named(tmp_path):
     assert "coord repair" in done.stdout
 
 
+@pytest.mark.slow
 def test_a_server_and_verify_exclude_each_other(tmp_path):
     """Each error names who holds the directory."""
     with DirectoryLock(FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path)):

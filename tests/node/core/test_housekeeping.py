@@ -47,6 +47,7 @@ def test_nodes_are_reaped_at_the_next_look(interval_ms: int) -> None:
     )
 
 
+@pytest.mark.slow
 def test_one_look_is_enough_for_many_nodes() -> None:
     """They go batch by batch, without waiting for the next look each time."""
     single = Single(reap_interval_ms=LOOK_MS)

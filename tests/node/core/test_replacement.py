@@ -195,6 +195,7 @@ def test_a_voter_is_demoted_unless_it_is_the_last():
         manager.change("demote", 1)
 
 
+@pytest.mark.slow
 def test_members_are_refused_before_the_hello_overflows():
     """Servers could no longer connect to each other."""
     raft, manager = make_manager()

@@ -67,6 +67,7 @@ def test_a_crowd_is_notified_in_slices(monkeypatch):
     assert all(heard(peer) == ["/a"] for peer in peers)
 
 
+@pytest.mark.slow
 def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch):
     """One-shot, persistent and recursive watches and a stream each receive every change once."""
     monkeypatch.setattr(matching, "STEP_ITEMS", 200)

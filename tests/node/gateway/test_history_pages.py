@@ -98,6 +98,7 @@ def test_a_page_that_is_encoded_in_steps_can_hold_the_largest_value():
     assert frame == NativeCodec.reply(1, 2, (rows, 0, 0))
 
 
+@pytest.mark.slow
 def test_the_identities_of_writers_count_toward_a_page():
     """A writer can have 256, of 500 bytes each."""
     single = Single(step_ms=ONE_STEP)

@@ -383,6 +383,7 @@ def test_other_names_stay_digest_identities_unless_login_is_required(world):
     assert Peer(single).call(auth(b"bob:any")).code == attempt(world, b"bob:any") == FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_ms", [0, 1, 2, 3])
 @pytest.mark.parametrize("is_late", [False, True])
 @pytest.mark.parametrize(

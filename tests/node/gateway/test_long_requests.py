@@ -176,6 +176,7 @@ def test_a_long_write_to_a_quota_is_still_authorized():
     assert peer.call(quota[0]).err == NoAuthError.zookeeper_code
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("acl", "code"), [(ACL, 0), ((*ACL, Acl(1, "", "")), InvalidAclError.code), (ACL * 9, -114)]
 )

@@ -35,6 +35,7 @@ def ask(world, request):
     return world.native.reply(xid)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("root", "code"), [("/d", NoAuthError.code), (PATHS[0], 0)])
 def test_a_quota_check(world, root, code):
     """The denied znode is the last of its subtree."""
@@ -69,6 +70,7 @@ def test_an_activity_report(world):
     assert sorted(row[0] for row in reply.body[0]["paths"]) == PATHS
 
 
+@pytest.mark.slow
 def test_a_page_of_history(world, monkeypatch):
     """Ids still count toward its size, and hashes still need ADMIN under the latest ACL."""
     former = [world.single.node.reader.acl(path)[0] for path in PATHS]
@@ -96,6 +98,7 @@ def test_the_history_of_a_subtree(world):
     assert listed == {path + below for path in PATHS for below in ("", "/child")}
 
 
+@pytest.mark.slow
 def test_the_lock_path_scan_takes_one_long_acl_per_batch(world):
     """The rest of the batch is not skipped."""
     reader, mode = world.single.node.reader, int(CreateMode.PERSISTENT_TTL)

@@ -34,6 +34,7 @@ def world(monkeypatch):
     return World(monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [zk.get, zk.exists, zk.children, zk.count])
 def test_single_reads(world, read):
     """They are answered in order, and the ACL still decides."""
@@ -233,6 +234,7 @@ def test_single_writes_are_applied_once_and_in_order(world):
     assert {(it["version"], it["cversion"]) for it in stats} == {(1, 3)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("last", "code"), [("/d", 0), (DENIED, TransactionError.code)])
 def test_a_multi_stays_atomic(world, last, code):
     """It pauses between its operations."""

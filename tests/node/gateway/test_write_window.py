@@ -37,6 +37,7 @@ def revision_of(peer, xid):
     return peer.reply(xid).revision
 
 
+@pytest.mark.slow
 def test_results_not_acknowledged_are_bounded_in_bytes() -> None:
     """Every node keeps them in memory: transactions are Overloaded until they are acknowledged,
     also on the session's next connection."""
@@ -106,6 +107,7 @@ def test_queued_connections_are_admitted_in_the_order_of_their_arrival(single):
     assert not any(peer.link.is_paused for peer in peers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step_ms", [0, ONE_STEP])
 @pytest.mark.parametrize(
     "heavy",

@@ -96,6 +96,7 @@ LONG_WRITES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_linearizable", [False, True])
 @pytest.mark.parametrize("change", CHANGES)
 def test_a_read_shows_a_write_that_its_server_is_about_to_apply(change, is_linearizable):
@@ -110,6 +111,7 @@ def test_a_read_shows_a_write_that_its_server_is_about_to_apply(change, is_linea
     assert outcome(scene.reader.reply(xid)) == outcome(scene.reader.call(read)) != before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "read",
     [
@@ -194,6 +196,7 @@ def test_a_write_that_never_commits_delays_reads_only_once():
     assert [scene.wait_ms(get("/a")) for _ in range(3)] == [WAIT_MS_MAX, 0, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"multi_bytes_max": 2**27}])
 @pytest.mark.parametrize("write", LONG_WRITES)
 def test_a_write_with_a_long_list_is_not_examined(write, settings):
@@ -283,6 +286,7 @@ def test_a_watcher_hears_of_a_burst_without_time_passing_or_its_servers_acknowle
 # --- zookeeper.linearizable_reads -----------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_linearizable", [False, True])
 @pytest.mark.parametrize("change", CHANGES)
 def test_only_a_linearizable_read_shows_a_write_that_its_server_lacks(change, is_linearizable):
@@ -311,6 +315,7 @@ def test_linearizable_reads_add_nothing_to_the_log():
     assert scene.trio.leader.node.raft.last_index == last
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("allows_read_only", [False, True])
 def test_without_a_leader_a_linearizable_read_ends_with_its_connection(allows_read_only):
     """A client that then accepts read-only mode has asked for what the server has."""

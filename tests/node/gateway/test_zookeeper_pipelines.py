@@ -33,6 +33,8 @@ from tests.support.node.zookeeper import (
     zoo,
 )
 
+pytestmark = pytest.mark.slow
+
 REQUESTS: Final = (
     create("/a"),
     create("/a/b"),

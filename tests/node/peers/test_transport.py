@@ -358,6 +358,7 @@ async def test_a_malformed_name_is_diagnosed_as_a_name(start):
     assert fault.cause is Cause.UNRESOLVED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sent", "cause", "subject"),
     [
@@ -704,6 +705,7 @@ async def test_a_dead_connection_gives_way_to_a_new_process(
 # --- bounds -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_full_queue_drops_the_newest_batch(start: Start) -> None:
     """A peer that does not read costs bounded memory, and the sender is told."""
     first = await start(1)

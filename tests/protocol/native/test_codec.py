@@ -76,6 +76,7 @@ def fed(stream: bytes, splits: list[int]) -> tuple[list[Decoded], bool]:
 # --- requests -------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(st.lists(writes | others, max_size=8))
 def test_round_trip(chosen: list[rq.Request]) -> None:
     """Whatever a client encodes is what the server decodes, with its numbers."""
@@ -88,6 +89,7 @@ def test_round_trip(chosen: list[rq.Request]) -> None:
     assert comparable(NativeCodec().feed(stream)) == expected
 
 
+@pytest.mark.slow
 @given(writes | others)
 def test_the_short_way_is_the_long_way(request: rq.Request) -> None:
     """Get and Set decoded in place are what the tables decode: first, second and third time."""
@@ -225,6 +227,7 @@ def test_the_largest_frame_is_read() -> None:
 # --- pieces and garbage ---------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(st.lists(near_requests, min_size=1, max_size=6), st.data())
 def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> None:
     """Requests, good and bad, are the same however the network splits their bytes."""
@@ -238,7 +241,7 @@ def test_pieces_do_not_matter(bodies: list[list[Any]], data: st.DataObject) -> N
         assert not closed
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(st.lists(near_requests, max_size=4))
 @example([[5, 1, 0, "/a", b"", -1, 7]])
@@ -255,7 +258,7 @@ def test_arguments_of_any_kind(bodies: list[list[Any]]) -> None:
         assert 0 <= acked <= seq
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(st.binary(max_size=200), st.booleans())
 def test_random_bytes(noise: bytes, hello: bool) -> None:
@@ -268,7 +271,7 @@ def test_random_bytes(noise: bytes, hello: bool) -> None:
     assert all(isinstance(item[1], tuple | RequestError) for item in decoded)
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(
     st.lists(writes | others, min_size=1, max_size=4),
@@ -289,7 +292,6 @@ def test_mutated_frames(chosen: list[rq.Request], mutations: list[tuple[int, int
     assert all(isinstance(item[1], tuple | RequestError) for item in trickled)
 
 
-@pytest.mark.fuzz
 @given(st.binary(max_size=60))
 def test_the_client_survives_any_server(noise: bytes) -> None:
     """A client takes any frame as a message or a ProtocolError."""

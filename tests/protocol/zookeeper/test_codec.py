@@ -436,7 +436,7 @@ def stream_of(chosen: list[tuple[int, int, bytes, int]]) -> bytes:
     )
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(ANY_REQUESTS, st.data())
 def test_pieces_do_not_matter(
@@ -458,7 +458,6 @@ def test_pieces_do_not_matter(
         assert codec.error(token, ZXID, NoNodeError("/a"))[4:8] == i32(xid)
 
 
-@pytest.mark.fuzz
 @settings(max_examples=300)
 @given(st.binary(max_size=300), st.booleans())
 def test_garbage(garbage: bytes, after_handshake: bool) -> None:
@@ -493,7 +492,6 @@ def test_a_record_cut_short(whole: bytes) -> None:
         assert ping[1] == rq.Ping()
 
 
-@pytest.mark.fuzz
 @given(st.sampled_from(WHOLE), st.data())
 def test_flipped_bytes(whole: bytes, data: st.DataObject) -> None:
     """Any byte of a record may be anything."""

@@ -81,6 +81,7 @@ requests = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(requests)
 def test_round_trip(request: Any) -> None:
     """What a client encodes correctly is what it asked for: the first and the second time."""

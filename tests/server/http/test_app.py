@@ -146,6 +146,7 @@ async def test_silent_connections_keep_no_supervisor_out(
         writer.close()
 
 
+@pytest.mark.slow
 async def test_who_reads_no_answer_is_dropped(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:

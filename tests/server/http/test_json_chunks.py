@@ -24,6 +24,7 @@ def _plain(value):
     return json.dumps(value, default=lambda it: base64.b64encode(it.data).decode()).encode()
 
 
+@pytest.mark.slow
 @given(VALUES, st.sampled_from([66, 72, 300]))
 def test_chunks_add_up_to_the_plain_encoding(value, weight):
     """Wherever strings and containers are divided."""

@@ -27,6 +27,7 @@ def outcome(decode, raw):
         return ValueError
 
 
+@pytest.mark.slow
 @given(
     VALUES,
     st.sampled_from([None, 0, 2]),

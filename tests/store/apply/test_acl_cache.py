@@ -13,6 +13,8 @@ from coord.model.acl import ALL, OPEN, READ, Acl
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from tests.support.store.tree_fixtures import Log, contents, make_memory
 
+pytestmark = pytest.mark.slow
+
 PATHS = ("/a", "/a/x", "/b", "/b/x")
 ACLS = [
     (*(Acl(ALL, "digest", f"{n}:{'x' * 480}") for n in range(count)), *OPEN)

@@ -149,6 +149,7 @@ def test_entries_are_applied_between_the_steps_of_a_flush(log: Log) -> None:
     check_structure(log.env)
 
 
+@pytest.mark.slow
 def test_a_digest_is_sampled_without_a_flush(log: Log) -> None:
     """It equals that of the records. After a failed flush, apply waits until one succeeds."""
     log.apply_all(*creating(DIGEST_SAMPLE_ENTRIES - log.machine.applied_index))
@@ -207,6 +208,7 @@ def test_a_big_transaction_pauses(log: Log) -> None:
     assert steps_of(log, commands.encode_write(multi, 0, 0, 0, 0, None)) >= 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "log", sampled([make_lmdb, make_memory], [make_memory]), ids=["lmdb", "memory"], indirect=True
 )
@@ -229,6 +231,7 @@ def test_the_end_of_a_session_with_all_its_ephemerals_pauses(log: Log) -> None:
     check_structure(log.env)
 
 
+@pytest.mark.slow
 def test_history_of_many_deletes_is_dropped_in_steps() -> None:
     """Transactions that deleted 20,000 nodes fall out of it at one index."""
     log = Log(MemoryEnvironment(), ApplyLimits(history_entries=2_048))
@@ -249,6 +252,7 @@ def test_history_of_many_deletes_is_dropped_in_steps() -> None:
     check_structure(log.env)
 
 
+@pytest.mark.slow
 def test_sessions_that_ended_at_once_are_forgotten_bit_by_bit(log: Log) -> None:
     """A thousand at the end of a block, until none is left."""
     opening = commands.open_session(10_000, b"hash", "10.0.0.1:5", "test")
@@ -448,6 +452,7 @@ def test_comparisons_do_not_read_large_values_without_a_pause(log):
     assert log.apply(comparing("!=")).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_multi", [True, False])
 def test_each_change_among_many_quotas_takes_a_step(log: Log, is_multi: bool) -> None:
     """Each copies the set of all quotas."""

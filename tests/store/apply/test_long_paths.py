@@ -22,6 +22,7 @@ DEEP = "/a" * 50_000
 PATHS = st.lists(st.sampled_from([b"/a", b"/ab", b"/" + b"a" * 200]), min_size=1).map(b"".join)
 
 
+@pytest.mark.slow
 @given(st.frozensets(PATHS), PATHS, st.integers(0))
 def test_the_innermost_quota_applies(roots, path, length):
     """To short and to long paths."""

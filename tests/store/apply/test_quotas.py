@@ -346,6 +346,7 @@ _WRITES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(
     writes=st.lists(st.one_of(_WRITES, st.lists(_WRITES, max_size=4)), max_size=25),

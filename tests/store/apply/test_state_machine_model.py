@@ -476,9 +476,9 @@ class TreeAtLevel2(TreeAgainstModelOnLmdb):
         return operation._replace(data=NULL_DATA) if is_null else operation
 
 
-TestTreeAtLevel2 = pytest.mark.fuzz(TreeAtLevel2.TestCase)
+TestTreeAtLevel2 = pytest.mark.slow(TreeAtLevel2.TestCase)
 TestTreeAtLevel2.settings = settings(max_examples=15, stateful_step_count=40, deadline=None)
-TestTreeInMemory = pytest.mark.fuzz(TreeAgainstModel.TestCase)
+TestTreeInMemory = pytest.mark.slow(TreeAgainstModel.TestCase)
 TestTreeInMemory.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
-TestTreeOnLmdb = pytest.mark.fuzz(TreeAgainstModelOnLmdb.TestCase)
+TestTreeOnLmdb = pytest.mark.slow(TreeAgainstModelOnLmdb.TestCase)
 TestTreeOnLmdb.settings = settings(max_examples=15, stateful_step_count=40, deadline=None)

@@ -62,6 +62,7 @@ def test_a_small_map_is_enough_for_the_store_and_the_commands(tmp_path):
         coord("restore", backup, "--dir", tmp_path / "from-backup")
 
 
+@pytest.mark.slow
 def test_an_import_uses_the_setting(tmp_path):
     """Its working copy of the tree always mapped 64 GiB."""
     with staged() as staging, (tmp_path / "export").open("wb") as file:

@@ -44,6 +44,7 @@ def test_a_fatal_signal_leaves_its_name(tmp_path: Path) -> None:
     assert CorruptionMarker(tmp_path).reason() == said
 
 
+@pytest.mark.slow
 def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
     """The log is examined, the tree built anew, and then nothing is held against it."""
     machine = DirectoryMachine(tmp_path / "data")
@@ -63,6 +64,7 @@ def test_a_suspect_directory_gets_a_new_tree_once(tmp_path: Path) -> None:
     store.close(clean=True)
 
 
+@pytest.mark.slow
 def test_a_suspect_log_is_examined_before_it_is_opened(tmp_path: Path) -> None:
     """Damage that only the structure shows: the node does not start, today or tomorrow."""
     machine = DirectoryMachine(tmp_path / "data")

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from coord.raft.types import EntryKind, Index, LogSlice, Term
 from coord.store.apply.state_machine import StateMachine
 from coord.store.engine.lmdb_kv import DATA_FILE
@@ -15,6 +17,8 @@ from coord.store.engine.memory_kv import MemoryEnvironment
 from coord.store.tables.write_behind import WriteBehind
 from tests.support.store.log_fixtures import MEMBERS, read_all
 from tests.support.store.store_fixtures import CLUSTER, DirectoryMachine, catch_up, entry
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 

@@ -45,6 +45,7 @@ def snapshots(machine: DirectoryMachine) -> list[Path]:
     return sorted((machine.directory / "snapshots").glob("*.snapshot"))
 
 
+@pytest.mark.slow
 def test_a_sound_directory_is_left_alone(machine: DirectoryMachine) -> None:
     """Every part is read and named; nothing is moved."""
     seen: list[Path] = []
@@ -55,6 +56,7 @@ def test_a_sound_directory_is_left_alone(machine: DirectoryMachine) -> None:
     assert {path.name for path in seen} == {LOG, "tree-1", *(p.name for p in snapshots(machine))}
 
 
+@pytest.mark.slow
 def test_a_damaged_log_loses_the_directory(machine: DirectoryMachine) -> None:
     """All of it goes away, nothing is deleted, and the node starts as a new one."""
     (machine.directory / LOG / DATA_FILE).write_bytes(b"no pages")
@@ -84,6 +86,7 @@ def test_what_a_newer_version_wrote_is_not_damage(machine: DirectoryMachine) -> 
         DirectoryDoctor(machine.directory).examine()
 
 
+@pytest.mark.slow
 def test_a_damaged_tree_is_moved_and_rebuilt(machine: DirectoryMachine) -> None:
     """The log and a snapshot bring it back."""
     spoil(machine.directory / "tree-1" / DATA_FILE)
@@ -98,6 +101,7 @@ def test_a_damaged_tree_is_moved_and_rebuilt(machine: DirectoryMachine) -> None:
     assert DirectoryDoctor(machine.directory).examine().damaged == ()
 
 
+@pytest.mark.slow
 def test_a_damaged_snapshot_is_moved(machine: DirectoryMachine) -> None:
     """The other one is enough."""
     spoil(snapshots(machine)[0])
@@ -109,6 +113,7 @@ def test_a_damaged_snapshot_is_moved(machine: DirectoryMachine) -> None:
     assert len(snapshots(machine)) == 1
 
 
+@pytest.mark.slow
 def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) -> None:
     """A damaged tree, and no snapshot that continues into the log."""
     spoil(machine.directory / "tree-1" / DATA_FILE)
@@ -128,6 +133,7 @@ def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
     assert "it was ended" in tree.problem
 
 
+@pytest.mark.slow
 def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
     machine: DirectoryMachine,
 ) -> None:
@@ -144,6 +150,7 @@ def test_a_tree_that_knows_more_than_its_log_loses_the_directory(
         machine.open()
 
 
+@pytest.mark.slow
 def test_a_lost_directory_loses_its_log_first(
     machine: DirectoryMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -95,6 +95,7 @@ def expected_of(machine: DirectoryMachine) -> dict[str, bytes]:
     return expected
 
 
+@pytest.mark.slow
 def test_what_a_member_left_is_all_there(machine: DirectoryMachine, tmp_path: Path) -> None:
     """Its snapshot and its whole log, entries that it has not applied yet included: they may have
     been acknowledged."""
@@ -111,6 +112,7 @@ def test_what_a_member_left_is_all_there(machine: DirectoryMachine, tmp_path: Pa
     store.close(clean=True)
 
 
+@pytest.mark.slow
 def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None:
     """It is one file, and holds the state after its last entry."""
     backup = max((machine.directory / "snapshots").iterdir())
@@ -120,6 +122,7 @@ def test_a_backup_is_a_source(machine: DirectoryMachine, tmp_path: Path) -> None
     store.close(clean=True)
 
 
+@pytest.mark.slow
 def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
     """A young cluster has taken no snapshot yet."""
     old = DirectoryMachine(tmp_path / "old")
@@ -132,6 +135,7 @@ def test_a_log_that_was_never_compacted_is_enough(tmp_path: Path) -> None:
     store.close(clean=True)
 
 
+@pytest.mark.slow
 def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> None:
     """One voter, no session, no history, and no revision that the old one can have given."""
     made, store = restored(machine.directory, tmp_path / "new")
@@ -154,6 +158,7 @@ def test_it_is_another_cluster(machine: DirectoryMachine, tmp_path: Path) -> Non
     store.close(clean=True)
 
 
+@pytest.mark.slow
 def test_it_goes_on_and_starts_again(machine: DirectoryMachine, tmp_path: Path) -> None:
     """Over folds and a lost tree."""
     _, store = restored(machine.directory, tmp_path / "new")
@@ -182,6 +187,7 @@ def test_nothing_is_restored_over_anything(machine: DirectoryMachine, tmp_path: 
     lock.release()
 
 
+@pytest.mark.slow
 def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) -> None:
     """The older snapshot serves if the newer one is damaged; what is left behind by a restore that
     failed is no new node."""
@@ -201,6 +207,7 @@ def test_a_damaged_source_is_refused(machine: DirectoryMachine, tmp_path: Path) 
     assert not [path for path in tmp_path.glob("[acd]/*") if path.name != "lock"]
 
 
+@pytest.mark.slow
 def test_each_restore_of_one_backup_is_a_newer_cluster(machine, tmp_path):
     """A clock behind the backup's newest write is refused and leaves the directory usable."""
     backup = max((machine.directory / "snapshots").iterdir())
@@ -233,6 +240,7 @@ def test_an_earlier_write_under_a_wrong_clock_does_not_count_as_the_newest():
         log.apply_all(commands.drop_history(64))
 
 
+@pytest.mark.slow
 def test_revocations_of_both_directories_stay_in_force(machine, tmp_path):
     """A server may be the only one that still has a list."""
     target = tmp_path / "new"

@@ -498,5 +498,5 @@ TestLmdbAgainstDict = LmdbMachine.TestCase
 TestLmdbAgainstDict.settings = settings(max_examples=30, stateful_step_count=30)
 TestRedoAgainstDict = RedoMachine.TestCase
 TestRedoAgainstDict.settings = settings(max_examples=30, stateful_step_count=30)
-TestMemoryAgainstDict = MemoryMachine.TestCase
+TestMemoryAgainstDict = pytest.mark.slow(MemoryMachine.TestCase)
 TestMemoryAgainstDict.settings = settings(max_examples=60, stateful_step_count=40)

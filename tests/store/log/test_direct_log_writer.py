@@ -136,6 +136,7 @@ def test_close_writes_what_is_queued(bench: Bench) -> None:
     assert bench.log.last_index() == 59
 
 
+@pytest.mark.slow
 def test_an_idle_writer_finishes_a_compaction(bench: Bench) -> None:
     """Records below the marker are deleted without further writes."""
     for index in range(1, 601):

@@ -160,6 +160,7 @@ def test_an_idle_writer_finishes_a_compaction() -> None:
         assert txn.count(env.table("log")) == 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [1, 2, 7, 23, 60])
 def test_kill_loses_nothing_acknowledged(tmp_path: Path, lines: int) -> None:
     """After kill -9 at any point the log opens, is whole, and holds what was acknowledged."""

@@ -553,7 +553,7 @@ TestLmdbLogAgainstModel = LmdbLogMachine.TestCase
 TestLmdbLogAgainstModel.settings = settings(max_examples=20, stateful_step_count=25)
 TestRedoLogAgainstModel = RedoLogMachine.TestCase
 TestRedoLogAgainstModel.settings = settings(max_examples=20, stateful_step_count=25)
-TestMemoryLogAgainstModel = MemoryLogMachine.TestCase
+TestMemoryLogAgainstModel = pytest.mark.slow(MemoryLogMachine.TestCase)
 TestMemoryLogAgainstModel.settings = settings(max_examples=100, stateful_step_count=30)
 
 

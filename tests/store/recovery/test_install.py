@@ -401,6 +401,7 @@ def steps_of_an_installation(kind: Kind, leader: Leader) -> int:
     return steps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("power", [False, True], ids=["kill", "power"])
 def test_a_crash_between_any_two_steps_is_survived(kind: Kind, power: bool) -> None:
     """Whatever step the crash follows, the node starts either as it was or with the snapshot

@@ -43,6 +43,7 @@ def commit_during_passes(monkeypatch, directory, count):
     return left
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commits", [1, 2])
 def test_a_commit_that_grows_the_file_is_not_damage(environment, monkeypatch, commits):
     """Its meta page names pages beyond the size that the verifier has taken."""

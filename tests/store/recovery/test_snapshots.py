@@ -478,6 +478,7 @@ def test_the_child_accepts_a_good_file_and_reports_it(tmp_path: Path) -> None:
     assert '"index": 61' in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.6, 0.9, 0.99])
 def test_the_child_refuses_a_flipped_bit_anywhere(tmp_path: Path, share: float) -> None:
     """One wrong bit in the image, the description or the checksum is found and reported."""
@@ -549,6 +550,7 @@ def test_a_child_that_dies_is_a_refusal(tmp_path: Path, monkeypatch: pytest.Monk
         verify_in_child(tmp_path / "whatever")
 
 
+@pytest.mark.slow
 def test_only_time_spent_computing_counts_as_caught_in_damage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

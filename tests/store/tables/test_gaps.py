@@ -33,6 +33,7 @@ def advance_flush(env, draw):
             env.flush_step()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_scans_match_a_model_beside_flushes(seed, monkeypatch):
     """Records are also written into gaps, and flushes run while gaps are being found."""

@@ -54,6 +54,7 @@ def small_steps() -> Iterator[None]:
         yield
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["nodes", "journal"])
 @pytest.mark.usefixtures("small_steps")
 @given(steps=STEPS)

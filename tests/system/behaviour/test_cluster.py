@@ -177,7 +177,6 @@ def test_a_session_taken_over_by_another_node(crew: Crew, root: str) -> None:
     assert second.ok(put(root, b"mine"))[0]["version"] == 1
 
 
-@pytest.mark.long
 def test_a_session_that_falls_silent(crew: Crew, root: str) -> None:
     """Its nodes go, and other nodes' clients hear of it."""
     silent, watcher = crew.new(1, timeout_ms=1_000), crew.new(2)

@@ -97,6 +97,7 @@ def test_sequential_names(client: Client) -> None:
 # --- errors ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "code"),
     [
@@ -175,6 +176,7 @@ def test_a_transaction_is_one_revision(client: Client) -> None:
     assert client.ok(children("/"))[0] == ["q", "t", "zookeeper"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "code"),
     [

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -23,6 +24,8 @@ from tests.system.behaviour.clients import (
     watch,
 )
 from tests.system.behaviour.wires import PERSISTENT, RECURSIVE, WIRES, Message
+
+pytestmark = pytest.mark.slow
 
 CLIENTS = 3
 TTL_MS = 3_000

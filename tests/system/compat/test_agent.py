@@ -25,7 +25,7 @@ from tests.support.cluster.releases import (
 from tests.support.polling import until
 from tests.system.compat.compare import assert_compatible
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 FILES = {
     "0.2.0": "agent_files",
     "0.3.0": "agent_files_0_3",

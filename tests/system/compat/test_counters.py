@@ -12,7 +12,7 @@ from tests.support.cluster.released_servers import HOLD, Server
 from tests.support.cluster.releases import CURRENT, for_releases
 from tests.support.zookeeper.files import node, snapshot
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 
 
 async def _numbers(client, parent):

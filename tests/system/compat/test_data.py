@@ -19,7 +19,7 @@ from tests.support.cluster.releases import (
 from tests.system.compat import contents, contents_0_6, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 
 
 @for_cases("ending", {"stopped": [NEWEST], "killed": ALL})

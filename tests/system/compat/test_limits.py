@@ -44,7 +44,6 @@ async def test_native_limits(server):
         assert (await client.get("/native")).stat.version == 256
 
 
-@pytest.mark.slow
 def test_zookeeper_limits(server):
     """The largest value, path and ACL, and the most operations and identities."""
     addresses = (f"1.{n // 1_681}.{n // 41 % 41}.{n % 41}" for n in range(65_535))

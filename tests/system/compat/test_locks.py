@@ -29,7 +29,6 @@ from tests.system.compat import contender
 pytestmark = pytest.mark.integration
 
 
-@pytest.mark.long
 @for_cases("version", {"released server": [OLDEST], "current server": [OLDEST, NEWEST]})
 async def test_clients_exclude_each_other(released_source, version, tmp_path):
     """Released clients also rejoin the queue after a handover has skipped them."""

@@ -5,9 +5,12 @@ from __future__ import annotations
 import hashlib
 
 import click
+import pytest
 
 from coord.cli.common.progress import Progress
 from coord.cli.data.revert.files import read_subtree
+
+pytestmark = pytest.mark.slow
 
 
 def test_persistent_znodes_are_read(release):

@@ -25,7 +25,7 @@ from tests.support.cluster.releases import (
 )
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 LONG_NAME = "/" + "n" * 1_000
 BEFORE_LEVEL = [each.name for each in releases() if each.feature_level < FEATURE_LEVEL][-1]
 """The newest release that must refuse today's data."""

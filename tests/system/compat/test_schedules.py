@@ -16,7 +16,7 @@ from tests.support.polling import HANG_AFTER_S, wait_until
 
 RELEASES = ("0.4.0", "0.5.0")
 """The last releases that keep a job's history in one znode."""
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 KEEP = 1_000
 FUNCTION = """
 import os, sys

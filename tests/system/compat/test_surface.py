@@ -30,9 +30,7 @@ def current(tmp_path_factory):
     return surface.describe(CURRENT, tmp_path_factory.mktemp("surface"), *pinned)
 
 
-@pytest.mark.long
 @pytest.mark.integration
-@pytest.mark.slow
 @pytest.mark.xdist_group("compat-surface")
 @pytest.mark.parametrize(("released", "section"), SECTIONS)
 def test_released_interface_is_kept(current, released, section):

@@ -25,7 +25,7 @@ from tests.support.cluster.releases import (
 from tests.system.compat import contents, contents_level_2, contents_level_3
 from tests.system.compat.compare import assert_compatible
 
-pytestmark = [pytest.mark.integration, pytest.mark.long]
+pytestmark = pytest.mark.integration
 LONG_NAME = "/" + "n" * 1_000
 LONG_SESSIONS = {"COORD_SESSIONS_TIMEOUT_MS_MAX": "400000"}
 """Some sessions have no client between the steps, and must last as long as the test."""
@@ -84,7 +84,6 @@ async def test_released_program_runs(release, released_source, released, tmp_pat
 
 
 @for_upgrades()
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 async def test_rolling_upgrade(release, released_source, tmp_path):
     """Under load, replicas stay equal and sessions stay open under leaders of either version.

@@ -20,7 +20,6 @@ from tests.support.cluster.busy import PATIENCE_S, BusyCluster
 from tests.support.polling import until
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.timeout(900),
 ]

@@ -21,6 +21,7 @@ OFF = 12
 SEED = 1
 
 
+@pytest.mark.slow
 def test_damage_is_met_as_promised() -> None:
     """Every file and every kind, node down and up. No answer is wrong, no node goes on with
     a damaged log, every refusal names what is damaged."""
@@ -60,6 +61,7 @@ def off_trials(worker: str) -> list[Outcome]:
     return [outcome for outcome in found if outcome is not None]
 
 
+@pytest.mark.slow
 def test_a_damaged_commit_is_not_the_end_of_the_log() -> None:
     """Though nothing else says after a power loss where the log ended."""
     outcomes = off_trials(WORKER)
@@ -67,6 +69,7 @@ def test_a_damaged_commit_is_not_the_end_of_the_log() -> None:
     assert "refused" in {outcome.end for outcome in outcomes}
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
 def test_a_log_that_ends_at_the_damage_is_noticed() -> None:
     """The control: a store that takes what it can read for all there was has lost a write."""
@@ -74,6 +77,7 @@ def test_a_log_that_ends_at_the_damage_is_noticed() -> None:
     assert any(problem.startswith("wrong: the log ends at ") for problem in problems)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_damage_is_decided_by_its_seed(kind: str) -> None:
     """The same seed does the same, so that a trial can be looked into again."""

@@ -38,7 +38,6 @@ SERVED = 3
 SEED = 1
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.needs("gcc"),
     pytest.mark.timeout(240),

@@ -12,7 +12,6 @@ from tests.system.differential.servers import IS_38, Coord, ZooKeeper
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.slow,
     pytest.mark.needs("java", "zookeeper.jar"),
     pytest.mark.xdist_group("differential"),
 ]
@@ -98,7 +97,6 @@ def _differs(stage, parent_kind, name, _ttl_ms, flags):
     return stage == "reply" and flags not in range(7)
 
 
-@pytest.mark.long
 def test_every_opcode_with_every_flag(tmp_path):
     """Both servers reply alike, and coord never deletes a znode that ZooKeeper keeps."""
     with ZooKeeper(tmp_path / "zookeeper", reap_interval_ms=100) as server:

@@ -20,9 +20,7 @@ from tests.system.differential.steps import Step
 from tests.system.differential.table import Table
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
-    pytest.mark.slow,
     pytest.mark.needs("java", "zookeeper.jar"),
     pytest.mark.xdist_group("differential"),
     pytest.mark.timeout(900),  # of which shrinking takes up to 300, if anything differs

@@ -11,9 +11,7 @@ from tests.system.differential.player import OPEN_ACL, fresh_root
 from tests.system.differential.servers import Coord, ZooKeeper
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
-    pytest.mark.slow,
     pytest.mark.needs("java", "zookeeper.jar"),
     pytest.mark.xdist_group("differential"),
     pytest.mark.timeout(300),

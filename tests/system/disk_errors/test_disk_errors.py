@@ -18,7 +18,6 @@ from tests.system.disk_errors.cluster import FaultyCluster
 from tests.system.disk_errors.faults import LOG, TREE
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.integration,
     pytest.mark.needs("gcc"),
     pytest.mark.timeout(900),

@@ -77,7 +77,6 @@ async def refused(client: Client, *, wanted: bool) -> None:
             await asyncio.sleep(0.05)
 
 
-@pytest.mark.long
 async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
     """Nobody ends, nobody loses anything."""
     for node in cluster.nodes.values():
@@ -102,7 +101,6 @@ async def test_a_full_disk_refuses_and_resumes(cluster: Cluster) -> None:
     assert [node.process.poll() for node in cluster.nodes.values() if node.process] == [None] * 3
 
 
-@pytest.mark.long
 async def test_clients_cannot_take_the_space_of_snapshots(cluster: Cluster) -> None:
     """They filled the disk until no snapshot fitted, and so the log was never compacted again."""
     node = cluster.nodes[1]

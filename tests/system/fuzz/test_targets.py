@@ -39,7 +39,7 @@ def test_seeds_are_accepted(name):
     assert [seed for seed in seeds() if not target(seed)] == []
 
 
-@pytest.mark.fuzz
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_mutations_are_accepted_or_refused(name):
     """Mutated seeds raise nothing unexpected, and reach both outcomes."""

@@ -18,7 +18,6 @@ FREEZE_S = 1.0
 """Longer than any election timeout."""
 
 
-@pytest.mark.long
 async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: MakeCluster) -> None:
     """From three empty directories to data that is there after everybody has stopped cleanly."""
     cluster = make_cluster(3)
@@ -37,7 +36,6 @@ async def test_a_cluster_is_founded_serves_stops_and_comes_back(make_cluster: Ma
     assert all("stopped" in node.log() for node in cluster.nodes.values())
 
 
-@pytest.mark.long
 @pytest.mark.smoke
 async def test_a_killed_leader_is_succeeded_and_comes_back(make_cluster: MakeCluster) -> None:
     """What was acknowledged is there; the killed node catches up and holds the same state."""
@@ -70,7 +68,6 @@ async def test_a_stopping_leader_hands_over(make_cluster: MakeCluster) -> None:
     assert status["leader"] not in {0, leader}
 
 
-@pytest.mark.long
 async def test_a_frozen_leader_is_succeeded_and_follows_when_it_thaws(
     make_cluster: MakeCluster,
 ) -> None:
@@ -95,7 +92,6 @@ async def test_a_frozen_leader_is_succeeded_and_follows_when_it_thaws(
     assert status["term"] == term
 
 
-@pytest.mark.long
 async def test_a_wiped_node_is_replaced_and_votes_again(make_cluster: MakeCluster) -> None:
     """It comes back under its id with an empty directory: its old incarnation is removed, the new
     one added, caught up and promoted; afterwards the cluster survives without another node."""
@@ -117,7 +113,6 @@ async def test_a_wiped_node_is_replaced_and_votes_again(make_cluster: MakeCluste
             assert (await newcomer.get("/a")).data == b"majority with the new one"
 
 
-@pytest.mark.long
 async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_path: Path) -> None:
     """It names members that run, introduces itself, and takes part once an operator says so."""
     cluster = make_cluster(3)
@@ -136,7 +131,6 @@ async def test_a_new_node_is_added_and_promoted(make_cluster: MakeCluster, tmp_p
         assert (await client.get("/a")).data == b"after it came"
 
 
-@pytest.mark.long
 async def test_a_cluster_moves_one_node_at_a_time(make_cluster: MakeCluster) -> None:
     """Each is started again with other ports and told of them by ``cluster.initial``; the log had
     the old ones."""
@@ -156,7 +150,6 @@ async def test_a_cluster_moves_one_node_at_a_time(make_cluster: MakeCluster) -> 
         await client.set("/1", b"the moved ones are a majority")
 
 
-@pytest.mark.long
 async def test_a_cluster_moves_all_at_once(make_cluster: MakeCluster) -> None:
     """No address of the log is right any more; the configured ones are tried too."""
     cluster = make_cluster(3)
@@ -182,7 +175,6 @@ async def addresses_are(client: Client, cluster: Cluster) -> None:
         await client.sync("/")
 
 
-@pytest.mark.long
 async def test_all_nodes_killed_at_once_lose_nothing(make_cluster: MakeCluster) -> None:
     """Every acknowledged write is there, and every node has the same state."""
     cluster = make_cluster(3)

@@ -37,7 +37,6 @@ def _say_moved(directory: Path) -> None:
     subprocess.run([sys.executable, "-m", "coord", *command], check=True)
 
 
-@pytest.mark.long
 async def test_a_directory_that_was_put_back_is_refused(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -56,7 +55,6 @@ async def test_a_directory_that_was_put_back_is_refused(
         assert await client.exists("/paid") is not None
 
 
-@pytest.mark.long
 async def test_who_knows_better_than_the_leader_does_not_follow(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

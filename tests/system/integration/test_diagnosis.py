@@ -15,8 +15,6 @@ from tests.support.cluster.commands import run_coord
 from tests.support.cluster.processes import HOST, READY_WITHIN_S, free_port, initial_members
 from tests.support.polling import wait_until
 
-pytestmark = pytest.mark.long
-
 
 def coord(cluster, *words):
     """The output of a command."""

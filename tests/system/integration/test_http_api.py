@@ -87,7 +87,6 @@ async def test_a_script_that_is_killed_keeps_no_session_alive(tmp_path: Path) ->
         os.killpg(script.pid, signal.SIGKILL)
 
 
-@pytest.mark.long
 async def test_a_script_and_a_program_exclude_each_other(make_cluster: MakeCluster) -> None:
     """And a session over HTTP outlives the node that it was opened on."""
     http = HttpCluster(make_cluster(3))

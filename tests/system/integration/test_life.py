@@ -382,7 +382,6 @@ class Life:
                 await host.wait_ready()
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 async def test_the_procedures_work_in_sequence_and_again_in_another_order(tmp_path_factory):
     site = Site(tmp_path_factory.mktemp("life"))  # A short path, for the local sockets.

@@ -56,7 +56,6 @@ async def test_the_trust_in_loopback_covers_every_protocol(make_cluster, socket_
     assert granted == dict.fromkeys(granted, is_trusted)
 
 
-@pytest.mark.long
 async def test_doctor_notices_a_proxy(make_cluster):
     """Even one that connects from 127.0.0.1 to a server that listens only there."""
     cluster = make_cluster(1)
@@ -82,7 +81,6 @@ async def test_doctor_notices_a_proxy(make_cluster):
     assert await level(cluster.hosts) == ["ok"]
 
 
-@pytest.mark.long
 def test_a_closed_cluster_is_operated_through_the_socket(make_cluster, socket_path, tmp_path):
     """As with `kubectl exec` in a new cluster that requires logins, also before it has formed."""
     cluster = make_cluster(3)
@@ -113,7 +111,6 @@ def test_a_closed_cluster_is_operated_through_the_socket(make_cluster, socket_pa
         assert done.returncode == 0, (words, done.stderr)
 
 
-@pytest.mark.long
 def test_a_server_that_waits_to_be_added_does_not_claim_that_no_user_exists(
     make_cluster, socket_path
 ):

@@ -18,8 +18,6 @@ from tests.support.cluster.operations import changed, to, voters_are
 from tests.support.cluster.processes import READY_WITHIN_S, ServedNode
 from tests.support.polling import until
 
-pytestmark = pytest.mark.long
-
 EXAMPLE = Path(__file__).parents[3] / "examples" / "leader.py"
 SESSION_TIMEOUT_S = 4
 

@@ -188,7 +188,6 @@ def test_a_supervisor_hears_of_readiness_and_of_the_end(single: Cluster, tmp_pat
     assert single[1].wait_exit() == 0
 
 
-@pytest.mark.long
 def test_a_server_without_a_quorum_does_not_hold_up_its_supervisor(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -220,7 +219,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", "-l", str(mount_point)], check=True)
 
 
-@pytest.mark.long
 async def test_a_full_disk_loses_nothing_that_was_acknowledged(
     single: Cluster, small_disk: Path
 ) -> None:

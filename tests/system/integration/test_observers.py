@@ -9,8 +9,6 @@ import subprocess
 import sys
 from contextlib import suppress
 
-import pytest
-
 from coord.cli.common import ask
 from coord.model import requests
 from coord.model.errors import ConnectionLostError
@@ -46,7 +44,6 @@ def coord(node, *arguments):
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
 
-@pytest.mark.long
 async def test_an_observer_serves_clients_and_votes_only_on_request(make_cluster, tmp_path):
     """Through a leader kill, a pause, a snapshot transfer and the loss of its disk."""
     cluster = make_cluster(3)

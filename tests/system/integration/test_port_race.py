@@ -9,8 +9,6 @@ import pytest
 
 from tests.support.cluster.processes import HOST, READY_WITHIN_S, free_port
 
-pytestmark = pytest.mark.long
-
 SERVE_WITH_A_RIVAL = """
 import socket, sys
 from coord.app import binding

@@ -54,7 +54,6 @@ async def _grow_again(cluster: Cluster, revision: int) -> None:
     await same_state(cluster)
 
 
-@pytest.mark.long
 async def test_a_cluster_comes_back_from_a_backup(
     make_cluster: MakeCluster, tmp_path: Path
 ) -> None:
@@ -75,7 +74,6 @@ async def test_a_cluster_comes_back_from_a_backup(
     await _grow_again(cluster, restore_backup(backup, cluster[1].directory))
 
 
-@pytest.mark.long
 async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster) -> None:
     """Two disks are lost; the third has all that was acknowledged while it was up."""
     cluster = make_cluster(3)
@@ -90,7 +88,6 @@ async def test_a_cluster_comes_back_from_its_last_node(make_cluster: MakeCluster
     await _grow_again(cluster, restore_backup(left, cluster[1].directory))
 
 
-@pytest.mark.long
 async def test_a_cluster_comes_back_from_file_copies(make_cluster: MakeCluster) -> None:
     """Each server said to empty its directory, which left an empty cluster and no copy."""
     cluster = make_cluster(3)

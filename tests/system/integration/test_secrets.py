@@ -153,7 +153,6 @@ def _process_list(scene, token):
     return listing.stdout + listing.stderr
 
 
-@pytest.mark.long
 def test_no_secret_is_shown(scene):
     """Right, wrong and misplaced credentials over all three protocols leave records, no secrets."""
     token = _use_commands(scene)

@@ -9,8 +9,6 @@ import pytest
 from coord_client import connect
 from tests.support.cluster.busy import PATIENCE_S, BusyCluster
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 async def cluster(tmp_path):
@@ -45,7 +43,6 @@ async def compact_without(cluster, follower):
             await ask(node, "snapshot")
 
 
-@pytest.mark.long
 async def test_a_paused_follower_catches_up(cluster):
     """No acknowledged write is lost and the digests agree."""
     follower = cluster.nodes[await cluster.leader() % 3 + 1]
@@ -61,7 +58,6 @@ async def test_a_paused_follower_catches_up(cluster):
     assert (await ask(follower, "status"))["log_first"] > applied + 1
 
 
-@pytest.mark.long
 async def test_a_wiped_follower_votes_again_as_a_new_member(cluster):
     """It keeps its id and gets a new incarnation."""
     follower = cluster.nodes[await cluster.leader() % 3 + 1]

@@ -218,7 +218,6 @@ async def test_new_key_version(realm, server, tmp_path):
     assert await _identity(server, CACHE) == f"ann@{REALM}"
 
 
-@pytest.mark.long
 async def test_expired_ticket_and_its_renewal(realm, server, tmp_path, monkeypatch):
     """The server refuses the old token, and a client with a keytab gets a new ticket."""
     from coord.app.kerberos import Keytab

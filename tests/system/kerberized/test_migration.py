@@ -25,7 +25,6 @@ from tests.support.zookeeper.server import (
 
 pytestmark = [
     pytest.mark.integration,
-    pytest.mark.long,
     pytest.mark.needs("krb5kdc", "gssapi", "kerberos"),
     pytest.mark.needs("java", "javac", "zookeeper.jar", "curator-recipes.jar"),
 ]

@@ -53,6 +53,7 @@ def test_a_password_user_must_opt_in():
     assert _principal(single, "root")[1].code == FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_opted_in", [False, True])
 def test_a_first_password_ends_kerberos_logins(has_opted_in):
     """A user without a password needs no opt-in, and cannot opt out."""
@@ -66,6 +67,7 @@ def test_a_first_password_ends_kerberos_logins(has_opted_in):
     assert peer.link.is_closed != has_opted_in
 
 
+@pytest.mark.slow
 def test_only_an_operator_opts_in():
     """A user's right to change its own password does not include this."""
     single, root = _cluster()
@@ -151,6 +153,7 @@ def test_logged_writes_keep_their_result():
     assert not accounts.is_current(proven, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["ann@R", "PC1$@R", "PC1$", "hbase/node1@R"])
 def test_required_account(name):
     """Deleting the user locks the principal out, instead of lifting its limits."""
@@ -164,6 +167,7 @@ def test_required_account(name):
     assert _principal(single, name)[1].code == FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "settings", "has_login"),
     [

@@ -9,7 +9,7 @@ from tests.system.mutants.mutant import Mutant
 from tests.system.sim import slow_links
 from tests.system.sim.slow_links import site
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.uncompiled

@@ -47,6 +47,7 @@ IN_PLANS = [name for name in BY_NAME if name not in ledger.ELSEWHERE]
 # --- the list -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_every_bug_can_be_planted(mutant: Mutant) -> None:
     """Each text occurs exactly once, and what it becomes compiles and changes a function."""
@@ -103,7 +104,7 @@ def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> N
         hunting.hunt("raises", runs_max=2)
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.timeout(1800)  # If the recorded seed no longer catches the bug, a search follows.
 @pytest.mark.parametrize("name", sampled(IN_PLANS, SAMPLE))
 def test_a_planted_bug_is_noticed(name: str) -> None:
@@ -113,7 +114,7 @@ def test_a_planted_bug_is_noticed(name: str) -> None:
     assert found.by
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sampled(sorted(ledger.ELSEWHERE), SAMPLE_ELSEWHERE))
 def test_what_no_cluster_shows_is_noticed_elsewhere(name: str) -> None:
     """``check`` knows where to look, and says by what name."""
@@ -157,8 +158,6 @@ def test_the_documentation_lists_the_figures() -> None:
     assert ledger.table() in Path(__file__).with_name("README.md").read_text()
 
 
-@pytest.mark.long
-@pytest.mark.simulation
 @pytest.mark.timeout(300)
 @pytest.mark.exhaustive
 def test_the_lines_run_where_nothing_fails() -> None:

@@ -14,8 +14,8 @@ from tests.system.mutants.raft_runs import Run, Scenario
 RUNS = sorted({mutant.found_by for mutant in MUTANTS}, key=repr)
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
-@pytest.mark.simulation
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_caught(mutant: Mutant) -> None:
     """The recorded run raises one of the invariants that the bug breaks."""
@@ -25,7 +25,7 @@ def test_a_planted_bug_is_caught(mutant: Mutant) -> None:
     assert caught.value.name in mutant.caught_by
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.parametrize("run", RUNS, ids=repr)
 def test_without_a_bug_the_same_run_is_clean(run: Run | Scenario) -> None:
     """A run that notices a bug notices nothing in its absence."""

@@ -20,7 +20,7 @@ from tests.system.sim.member import Member
 from tests.system.sim.plan import Plan
 from tests.system.sim.run import run_plan
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SEEDS: Final = range(1, 13)
 
@@ -77,7 +77,6 @@ def _one_node_applies_something_else(cluster: Cluster) -> None:
     cluster.members[2].given = falsified
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize(
     ("alter", "faults", "names"),
     [
@@ -108,7 +107,6 @@ def test_a_broken_promise_is_noticed(
     raise AssertionError(f"{alter.__name__}: nothing like {names} in {found[:10]}")
 
 
-@pytest.mark.simulation
 def test_servers_that_ignore_linearizable_reads_are_noticed() -> None:
     """ZooKeeper clients' stale reads fail both checkers. The same plan passes if the servers obey
     the setting, and also if it is off."""

@@ -15,7 +15,7 @@ from tests.system.sim.plan import Plan, from_json, to_json
 from tests.system.sim.run import Result, run_plan
 from tests.system.sim.strategies import plans
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 EXAMPLES: Final = 25
 """The number of plans to run. It is small because each simulates a whole cluster."""
@@ -29,7 +29,6 @@ _settings = settings(
 )
 
 
-@pytest.mark.simulation
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("examples", sampled([EXAMPLES_IN_CI, EXAMPLES], [EXAMPLES_IN_CI]))
 def test_drawn_plans_hold(examples: int) -> None:

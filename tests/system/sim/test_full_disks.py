@@ -14,6 +14,8 @@ from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import Plan
 from tests.system.sim.tuned import in_force
 
+pytestmark = pytest.mark.slow
+
 NOTICED_US: Final = 3 * US_PER_S
 """The time allowed for a node to check its disk and report the result in its heartbeats."""
 
@@ -27,7 +29,6 @@ def _writes_of_a_second(cluster: Cluster) -> int:
     return sum(client.writes_done for client in cluster.clients) - before
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize(
     ("full", "down", "goes_on"),
     [(1, 0, True), (2, 0, False), (1, 1, False)],

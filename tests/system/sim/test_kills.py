@@ -15,14 +15,13 @@ from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.kills import POINTS, Killer
 from tests.system.sim.plan import Knobs, Plan
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 KILLS: Final = 320
 KILLS_PER_POINT_MIN: Final = 15
 LIMIT_US: Final = 600 * US_PER_S
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize("seed", sampled([1, 2, 3], [1]))
 def test_a_counter_is_exact_through_kills(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A counter that three clients increment ends at exactly the number of increments, although

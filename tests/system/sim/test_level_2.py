@@ -10,6 +10,8 @@ from tests.system.sim import keeping
 from tests.system.sim.plan import Fault, Knobs, Plan
 from tests.system.sim.run import run_plan
 
+pytestmark = pytest.mark.slow
+
 FAULTS = (
     Fault(500, "break"),
     Fault(1_000, "snapshot"),
@@ -20,8 +22,6 @@ FAULTS = (
 )
 
 
-@pytest.mark.simulation
-@pytest.mark.long
 @pytest.mark.parametrize("seed", sampled([1, 2], [1]))
 def test_every_checker_holds(seed):
     """All checkers pass when the client library, a ZooKeeper client and a native client send writes

@@ -12,7 +12,7 @@ from coord_client import LeaderElection, MultiLock, ReadWriteLock, Semaphore
 from tests.system.sim import contenders
 from tests.system.sim.contenders import below, is_held, timeout_s
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 sim = contenders.sim
 
 

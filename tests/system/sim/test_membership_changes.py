@@ -13,7 +13,7 @@ from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import Plan
 from tests.system.sim.tuned import in_force
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -87,6 +87,7 @@ def test_every_knob_is_tiny_in_some_plans_and_left_alone_in_others() -> None:
         assert len(values) > 1, name
 
 
+@pytest.mark.slow
 def test_what_few_runs_have_changes_nothing_else() -> None:
     """The optional workloads and faults that ``draw_at_level_1`` adds to some base plans
     (``draw_usual``) come from fixed lists, and leave the base plan's workloads unchanged."""
@@ -117,6 +118,7 @@ def test_most_plans_test_the_current_level() -> None:
         assert sum(getattr(plan.knobs, name) > 0 for plan in current) > half, name
 
 
+@pytest.mark.slow
 def test_zookeeper_reads_are_linearizable_in_some_plans() -> None:
     """Most plans keep the default, and some combine the setting with read-only mode."""
     plans = [plan for plan in map(draw, SEEDS) if plan.zookeeper_every]
@@ -146,6 +148,7 @@ def test_numbers_by_digits_are_in_their_range(narrow: int, wide: int) -> None:
     assert 100 <= wide <= 100_000
 
 
+@pytest.mark.slow
 def test_numbers_by_digits_shrink_to_the_least_and_reach_the_greatest() -> None:
     """The ``number`` strategy shrinks towards its lower bound and can reach its upper bound."""
     assert find(number(5, 9), lambda value: value > 0) == 5

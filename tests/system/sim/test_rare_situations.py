@@ -10,6 +10,8 @@ from tests.system.sim import keeping
 from tests.system.sim.plan import Fault, Knobs, Plan
 from tests.system.sim.run import run_plan
 
+pytestmark = pytest.mark.slow
+
 SMALL: Final[dict[str, Any]] = {
     "clients": 4,
     "depth": 1,
@@ -113,7 +115,6 @@ PLANS: Final[dict[str, dict[str, Any]]] = {
 """The plans, by the name of the situation that each must reach."""
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize("situation", list(PLANS))
 def test_a_plan_about_one_thing_comes_by_it_and_holds(situation: str) -> None:
     """Each plan reaches its situation and violates no invariant or checker's rule."""

@@ -9,8 +9,9 @@ from tests.system.sim.checkers import revision_order
 from tests.system.sim.plan import Plan
 from tests.system.sim.run import run_plan
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.simulation
+
 def test_a_refused_read_is_compared_with_the_model():
     """The checker reports a read that failed with the wrong error, here NoAuth instead of NoNode.
     The checker needs the read's revision, so the recorder must capture it even though the client

@@ -189,6 +189,7 @@ def _turn_in_circles() -> None:
         pass
 
 
+@pytest.mark.slow
 def test_a_run_without_end_is_ended() -> None:
     """An infinite loop is interrupted with ``Endless`` when it reaches the CPU limit."""
     with pytest.raises(Endless), limited(1):

@@ -55,9 +55,8 @@ def _hold(results: list[Result]) -> None:
     assert not failed, "\n\n".join(map(keeping.report, failed))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.corpus
-@pytest.mark.simulation
 @pytest.mark.parametrize("name", REGRESSIONS)
 def test_a_plan_that_once_failed_holds(name: str) -> None:
     """The plans in each regression file still pass."""
@@ -72,8 +71,7 @@ def test_what_once_failed_runs_first(request: pytest.FixtureRequest) -> None:
     assert others == sorted(others)
 
 
-@pytest.mark.simulation
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [_case(seed) for seed in SEEDS])
 def test_clusters_hold(seed: int) -> None:
     """Under each seed's faults, guarantees hold, operations complete and the cluster recovers."""
@@ -83,8 +81,6 @@ def test_clusters_hold(seed: int) -> None:
     assert result.acknowledged >= ACKNOWLEDGED_MIN
 
 
-@pytest.mark.simulation
-@pytest.mark.long
 @pytest.mark.timeout(900)  # If selected alone, this test runs the seeds itself.
 @COUNTED
 @pytest.mark.parametrize(
@@ -151,8 +147,7 @@ def test_the_seeds_that_ci_runs_degrade_servers_in_every_way():
     assert any(it.large_bytes for it in drawn)
 
 
-@pytest.mark.long
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "last"), sampled([(1, 6), (8, 9)], [(8, 9)]))
 def test_a_run_is_a_function_of_its_seed(first: int, last: int) -> None:
     """A seed gives the same trace hash in processes with different ``PYTHONHASHSEED`` values."""

@@ -9,7 +9,7 @@ import pytest
 from tests.system.sim import slow_links
 from tests.system.sim.slow_links import site
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("scenario", slow_links.SCENARIOS, ids=lambda it: it.__name__)

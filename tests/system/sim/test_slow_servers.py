@@ -7,6 +7,8 @@ import pytest
 from tests.support.sampling import sampled
 from tests.system.sim.slow_servers import SCENARIOS, SEED
 
+pytestmark = pytest.mark.slow
+
 VARIANTS = {
     "leader-downlink",
     "follower-uplink",
@@ -36,7 +38,6 @@ COSTLY = {"slow-role", "unknown-dead-client"}
 """CI also leaves out these, which have to wait for long time limits."""
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize("name", sampled(SCENARIOS, SCENARIOS.keys() - VARIANTS - COSTLY))
 def test_a_scenario_holds(name):
     """The docstring of each scenario's function says what it requires."""

@@ -40,7 +40,7 @@ def _is_succeeded(cluster: Cluster, term: int) -> bool:
     )
 
 
-@pytest.mark.simulation
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(6), range(2)))
 def test_a_leader_whose_disk_is_stuck_is_succeeded_within_three_seconds(seed: int) -> None:
     """Within three seconds of the leader's disk hanging, a new leader acknowledges a write."""
@@ -74,7 +74,6 @@ def _term(cluster: Cluster) -> int:
     return max(member.node.raft.term for member in cluster.running() if member.node)
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize("use_up", [_fill_disks, _use_up_quota])
 def test_sessions_end_in_time_while_no_member_has_space(
     use_up: Callable[[Cluster, pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch

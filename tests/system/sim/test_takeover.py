@@ -25,7 +25,7 @@ from tests.system.sim.engine.kernel import US_PER_S
 from tests.system.sim.plan import CLASSES, Fault, Plan
 from tests.system.sim.tuned import in_force
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 TIMEOUT_S = 10
 FAULTS = (*CLASSES["network"], "kill", "kill-all", "power", "pause", "absent", "mute", "vanish")
 

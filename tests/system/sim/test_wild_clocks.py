@@ -17,14 +17,13 @@ from tests.system.sim.cluster import Cluster
 from tests.system.sim.drawing import draw_wild
 from tests.system.sim.run import run_plan
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SEEDS: Final = range(1, 11)
 NEED_CLOCKS: Final = ("sessions/E3: ", "sessions/E6: ", "fencing/alone: ")
 """The rules that are guaranteed only while clock drift is within its bound."""
 
 
-@pytest.mark.simulation
 @pytest.mark.parametrize("seed", sampled(SEEDS, SEEDS[:2]))
 def test_what_needs_no_clock_stands(seed: int) -> None:
     """With extreme drift, all invariants hold, as do all rules that do not depend on clocks."""
@@ -37,7 +36,6 @@ def _claim(cluster: Cluster) -> None:
     cluster.history.clocks_within_bounds = True
 
 
-@pytest.mark.simulation
 @pytest.mark.exhaustive  # Few seeds violate a rule, so a sample could miss them all.
 def test_what_needs_clocks_does_not() -> None:
     """The drift is large enough to violate the rules in NEED_CLOCKS if the checkers are told to

@@ -15,7 +15,7 @@ from coord_client import Barrier, Counter, CreateMode, DoubleBarrier, Partitione
 from tests.system.sim import contenders
 from tests.system.sim.contenders import below, has_session, is_held, timeout_s
 
-pytestmark = pytest.mark.simulation
+pytestmark = pytest.mark.slow
 sim = contenders.sim
 
 

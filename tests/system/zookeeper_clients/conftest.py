@@ -22,13 +22,10 @@ SERVERS: Final[dict[str, Callable[[Path], Ensemble]]] = {
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Everything in this directory is an integration test; a module stays on one worker, so that
-    its program is built and started once.
-    """
+    """Everything in this directory is an integration test."""
     for item in items:
         if item.path.parent == Path(__file__).parent:
             item.add_marker(pytest.mark.integration)
-            item.add_marker(pytest.mark.xdist_group(f"zookeeper_clients/{item.path.stem}"))
 
 
 @pytest.fixture(scope="session")

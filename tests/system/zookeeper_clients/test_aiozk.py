@@ -94,7 +94,6 @@ async def test_every_create_mode(zk: Any) -> None:
     assert await zk.exists("/x/y/z")
 
 
-@pytest.mark.long
 async def test_watches_fire_and_survive_a_lost_connection(
     lab: Lab, zk: Any, connect: Connect
 ) -> None:
@@ -155,7 +154,6 @@ async def test_ephemerals_go_with_the_client(zk: Any, connect: Connect) -> None:
     assert not await zk.exists("/e")
 
 
-@pytest.mark.long
 async def test_a_session_outlives_the_node_it_was_on(lab: Lab, zk: Any) -> None:
     """After ``kill -9`` of that node the same session goes on elsewhere."""
     await zk.create("/e", ephemeral=True)
@@ -168,7 +166,6 @@ async def test_a_session_outlives_the_node_it_was_on(lab: Lab, zk: Any) -> None:
     await zk.create("/after")
 
 
-@pytest.mark.long
 async def test_an_expired_session_is_replaced(lab: Lab, connect: Connect) -> None:
     """Kept away for longer than its timeout, the client starts a new session."""
     client = await connect(lab.relayed, SHORT_SESSION_MS)

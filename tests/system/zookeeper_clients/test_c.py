@@ -12,7 +12,7 @@ import pytest
 from tests.system.zookeeper_clients.lab import Lab
 from tests.system.zookeeper_clients.workers import Worker
 
-pytestmark = [pytest.mark.long, pytest.mark.needs("gcc"), pytest.mark.needs("zookeeper.h")]
+pytestmark = [pytest.mark.needs("gcc"), pytest.mark.needs("zookeeper.h")]
 
 PROGRAM: Final = Path(__file__).parent / "c" / "worker.c"
 SCENARIOS: Final = (

@@ -15,7 +15,7 @@ import pytest
 from tests.system.zookeeper_clients.lab import Lab
 from tests.system.zookeeper_clients.workers import Worker
 
-pytestmark = [pytest.mark.long, pytest.mark.needs("go"), pytest.mark.needs("go-zookeeper")]
+pytestmark = [pytest.mark.needs("go"), pytest.mark.needs("go-zookeeper")]
 
 PROGRAM: Final = Path(__file__).parent / "go" / "worker.go"
 SCENARIOS: Final = (

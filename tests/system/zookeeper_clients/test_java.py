@@ -13,7 +13,6 @@ from tests.system.zookeeper_clients.lab import Lab
 from tests.system.zookeeper_clients.workers import Worker
 
 pytestmark = [
-    pytest.mark.long,
     pytest.mark.needs("java"),
     pytest.mark.needs("javac"),
     pytest.mark.needs("zookeeper.jar"),

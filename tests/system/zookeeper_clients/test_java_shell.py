@@ -12,7 +12,7 @@ from tests.support.polling import wait_until
 from tests.system.zookeeper_clients.java_shell import Shell
 from tests.system.zookeeper_clients.lab import Lab
 
-pytestmark = [pytest.mark.long, pytest.mark.needs("java"), pytest.mark.needs("zookeeper.jar")]
+pytestmark = [pytest.mark.needs("java"), pytest.mark.needs("zookeeper.jar")]
 
 
 @pytest.fixture

@@ -314,7 +314,6 @@ def test_a_session_outlives_the_silence_of_its_node(lab: Lab, connect: Connect) 
     assert client.exists("/e").ephemeralOwner == before[0]
 
 
-@pytest.mark.long
 def test_an_expired_session_is_reported_as_lost(lab: Lab, connect: Connect) -> None:
     """Kept away for longer than its timeout, the client is told, and starts a new session."""
     client = connect(lab.relayed, SHORT_SESSION_MS)

@@ -112,7 +112,6 @@ def test_kerberos_is_refused_without_a_keytab(server):
     assert "Kerberos" in _failures(server, since)[0]
 
 
-@pytest.mark.long
 @pytest.mark.needs("java")
 @pytest.mark.needs("zookeeper.jar")
 @pytest.mark.parametrize(("user", "password"), [("bob", PASSWORD), ("bob", "x"), ("eve", PASSWORD)])

@@ -45,6 +45,7 @@ async def test_a_dry_run_predicts_what_the_write_takes_away(api, acl, lost):
     assert after.json.get("permissions", []) == [it for it in ALL if it not in lost]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": FEATURE_LEVEL}], indirect=True)
 async def test_roles_count_in_a_dry_run(api):
     """An admin grant passes every ACL, and a write grant does not allow the change at all."""

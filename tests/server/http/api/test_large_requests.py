@@ -92,6 +92,7 @@ def _calls_per_turn(api, monkeypatch, owner, name):
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
     """One of 20,000 entries took more than 100 ms."""
@@ -162,6 +163,7 @@ async def test_a_long_value_that_is_not_base64_is_refused(api, bad):
     assert refused.json["detail"] == "value is not base64"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("item", "count", "status", "detail"),
     [
@@ -177,6 +179,7 @@ async def test_too_many_operations_are_refused(api, item, count, status, detail)
     assert detail in refused.json["detail"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "prefix", "status", "allow"),
     [
@@ -234,6 +237,7 @@ async def test_an_unusable_body_is_explained(api, text, detail):
     assert re.fullmatch(detail, refused.json["detail"])
 
 
+@pytest.mark.slow
 async def test_input_is_parsed_in_turns(api, monkeypatch):
     """Here bodies in chunks of one byte, each with pipelined requests behind it."""
     api.single.client().call(create("/a"))

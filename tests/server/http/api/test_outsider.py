@@ -479,6 +479,7 @@ async def scene(api, monkeypatch):
     return Scene(api)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("api", "credential", "login"),
     [({}, b"", {}), ({}, b"bob:hidden", BOB), (REQUIRED, b"bob:hidden", BOB)],
@@ -504,6 +505,7 @@ async def test_an_outsider_learns_and_changes_nothing(
     assert after == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [REQUIRED], indirect=True)
 async def test_a_required_login_leaves_only_probes_open(scene, tmp_path):
     """Every other route, opcode and word is refused, although all ACLs are open."""
@@ -567,6 +569,7 @@ async def test_a_recursive_delete_names_no_protected_znode(scene):
     assert scene.found() == {}
 
 
+@pytest.mark.slow
 async def test_recreating_a_directory_does_not_reveal_its_former_names(scene):
     """The new, open ACL does not apply to the past."""
     scene.write(rq.Delete(f"/top/late/{NAME}", -1), rq.Delete("/top/late", -1), create("/top/late"))

@@ -137,6 +137,7 @@ async def hand_over(root, path, holder, waiter):
     assert await root.children(path) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("via", ["library", "http"])
 async def test_users_without_admin_exclude_each_other(root, user, via):
     """Neither can read the other's password hash."""
@@ -159,6 +160,7 @@ async def test_existing_recipes_under_a_read_only_parent(root, user):
         await first.acquire("/locks/new")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["parent", "redacted parent", "argument"])
 async def test_every_znode_of_a_recipe_is_protected(root, client, user, source):
     """Parents, paths, contenders, holders and members all get the ACL."""

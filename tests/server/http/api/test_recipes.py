@@ -52,6 +52,7 @@ async def test_a_waiting_request_is_answered_when_its_turn_comes(api: Api) -> No
     assert (await waiting)["granted"] is True
 
 
+@pytest.mark.slow
 async def test_waiting_keeps_the_session_alive_and_nothing_longer(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:

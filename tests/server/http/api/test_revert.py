@@ -230,6 +230,7 @@ async def undelete(api, first, last):
     await api.post("/v1/revert/app", {**wanted, "fingerprint": plan["fingerprint"]})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("together", [False, True])
 @pytest.mark.parametrize("seed", range(6))
 async def test_undoing_a_delete_restores_each_znode_as_it_was_removed(
@@ -351,6 +352,7 @@ async def test_limits_and_bad_arguments(api, monkeypatch):
         assert "coord revert" in refused.json["detail"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [REQUIRED], indirect=True)
 @pytest.mark.parametrize("access", ["read", "admin"])
 async def test_a_confined_user_acts_with_its_own_rights(api, access):

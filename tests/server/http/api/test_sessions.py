@@ -207,6 +207,7 @@ async def test_a_request_succeeds_after_a_handshake_has_timed_out(api, monkeypat
     await api.post("/v1/nodes/a", {"value": "1"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_many_ephemeral_znodes_are_counted_but_not_all_listed(api):
     """A page of sessions used to read them all in one iteration of the event loop."""

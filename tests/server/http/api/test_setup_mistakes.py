@@ -122,6 +122,7 @@ def scene(request, caplog, monkeypatch):
     return Scene(MISTAKES[request.param], caplog, monkeypatch)
 
 
+@pytest.mark.slow
 def test_the_commands_and_the_log_agree(scene):
     """A cut-off server was "catching up" for ever, and counted towards the fault tolerance."""
     shown = CliRunner().invoke(status.status_command, catch_exceptions=False)
@@ -180,6 +181,7 @@ def test_the_readiness_probe_reveals_no_peer_address():
     assert "private" not in says
 
 
+@pytest.mark.slow
 async def test_the_web_ui_agrees(scene, api, monkeypatch):
     """Its cluster page shows these texts as they are."""
 

@@ -197,6 +197,7 @@ async def test_acls_protect_the_parts_of_a_queue(api, client):
     assert (await api.refused("GET", "/v1/dead-letters/q")).status == 403
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sides", "holding"), [("rrwr", 2), ("wrr", 1), ("ww", 1), ("rr", 2), ("sss", 2), ("s", 1)]
 )
