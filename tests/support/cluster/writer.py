@@ -8,6 +8,9 @@ from coord_client import connect
 
 PAUSE_S = 0.02
 """Between writes that no test waits for. Without it, two writers take more than a core."""
+OVERRUN = 100
+"""Tests inject a fault just after they have waited for writes. So that it hits a write in flight,
+this many more follow without a pause."""
 
 
 class Writer:
@@ -21,7 +24,7 @@ class Writer:
         self.root = f"/writers/{name}"
         self.acked: list[int] = []
         self.wanted = 0
-        """It does not pause until this many writes are acknowledged."""
+        """The number of acknowledged writes that the test is waiting for."""
         self._client = connect(hosts, client_name=name)
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
@@ -38,7 +41,7 @@ class Writer:
             await self._client.create(f"{self.root}/{number:09d}", b"x" * 100, timeout_s=60)
             self.acked.append(number)
             number += 1
-            if number >= self.wanted:
+            if number >= self.wanted + OVERRUN:
                 await asyncio.sleep(PAUSE_S)
 
     async def stop(self) -> None:

@@ -14,6 +14,7 @@ from tests.support.cluster.releases import (
     CURRENT,
     NEWEST,
     for_cases,
+    for_releases,
     for_upgrades,
 )
 from tests.system.compat import contents, contents_0_6, contents_level_2, contents_level_3
@@ -104,7 +105,7 @@ async def test_restore_keeps_persistent_znodes(release, kind, tmp_path):
             assert (await client.admin.status())["feature_level"] == max(2, release.feature_level)
 
 
-@for_upgrades(lambda release: (release.directory / "export.gz").exists())
+@for_releases(lambda release: (release.directory / "export.gz").exists())
 async def test_exported_file_is_imported(release, tmp_path):
     """Persistent znodes keep their values, ACLs, versions and times."""
     release.decompress("export.gz", tmp_path / "export")
@@ -138,7 +139,7 @@ async def test_exported_file_is_imported(release, tmp_path):
     assert_compatible(kept(expected["znodes"]), kept(imported))
 
 
-@for_upgrades(lambda release: (release.directory / "readable.json.gz").exists())
+@for_releases(lambda release: (release.directory / "readable.json.gz").exists())
 async def test_readable_export_is_loaded(release, tmp_path):
     """Values, ACLs, types and sequence counters arrive, and an excluded znode is not deleted."""
     file = release.directory / "readable.json.gz"

@@ -117,15 +117,16 @@ async def test_a_slow_disk_slows_and_breaks_nothing(cluster: FaultyCluster) -> N
     await cluster.audit()
 
 
-async def test_a_leader_that_cannot_write_its_tree_hands_over(cluster: FaultyCluster) -> None:
+@pytest.mark.parametrize("large_writes", sampled([12, 0], [12]))
+async def test_a_leader_that_cannot_write_its_tree_hands_over(cluster, large_writes):
     """A local failure is no result: it applies nothing, tries again, leaves the lead to others,
     and goes on when the disk does."""
     leader = await cluster.leader()
     cluster.switches[leader].on("eio-write", TREE)
-    # Small writes alone would stay in memory for a minute before the tree is written.
+    # Small writes alone stay in memory for a minute before the tree is written.
     follower = cluster.nodes[leader % 3 + 1]
     async with connect(follower.client, request_timeout_s=PATIENCE_S) as client:
-        for number in range(12):
+        for number in range(large_writes):
             await client.create(f"/large-{number}", bytes(EARLY_FLUSH_BYTES // 4))
     await cluster.leader(other_than=leader)
     await cluster.wait_for_writes(20)
