@@ -18,6 +18,7 @@
 #
 #   make test-exhaustive  the cases of the sweeps that CI leaves out. Like test and test-long, it
 #                         takes TESTS=PATH, WORKERS=2, and SLOWEST=20 to list the slowest tests
+#   make test-releases    those of them that concern earlier releases
 #   make test-lowest      test with the oldest allowed version of each dependency; use Python 3.11
 #   make test-newest      the tests that depend on the interpreter, on conda-forge's newest Python;
 #                         needs micromamba and gcc
@@ -96,8 +97,8 @@ install_tools = ! $(BIN)/python -m pip config list | grep -qE '\.(index-url|no-i
 	|| { echo "installing with pip" && $(INSTALL) --no-compile $(1); }
 
 .DEFAULT_GOAL := help
-.PHONY: help docs run test test-long test-exhaustive test-lowest newest-venv test-newest test-all \
-	check lint types types-platforms format fast-test sim simulator campaign crash \
+.PHONY: help docs run test test-long test-exhaustive test-releases test-lowest newest-venv \
+	test-newest test-all check lint types types-platforms format fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
@@ -182,6 +183,9 @@ test-long: $(ALL_TOOLS)
 
 test-exhaustive: $(ALL_TOOLS)
 	@$(PYTEST) --tiers=exhaustive $(TESTS)
+
+test-releases:
+	@$(MAKE) --no-print-directory test-exhaustive TESTS=tests/system/compat
 
 # CI repeats only a part of the tests on the compiled build and on the newest Python. This target
 # repeats those that start no server.
