@@ -115,6 +115,7 @@ def _metrics_endpoint(found: config.Config) -> tuple[str, int] | None:
     with contextlib.suppress(ValueError):
         if 0 < int(port) < 65_536:
             address = ipaddress.ip_address("127.0.0.1" if host == "localhost" else host.strip("[]"))
+            import prometheus_client  # noqa: F401 - A missing package must show at once.
 
             return str(address), int(port)
     raise ConfigError(

@@ -105,3 +105,12 @@ def test_a_bad_metrics_address_fails_the_check(file):
     result = CliRunner().invoke(root, ["agent", "--config", str(file), "--check"])
     assert result.exit_code == 78
     assert "give an IP address and a port" in result.stderr
+
+
+def test_a_missing_metrics_package_fails_the_check(file, monkeypatch):
+    """Otherwise only the first scrape would show it."""
+    monkeypatch.setitem(sys.modules, "prometheus_client", None)
+    file.write_text(f"metrics_listen = '127.0.0.1:9181'{TASKS}")
+    result = CliRunner().invoke(root, ["agent", "--config", str(file), "--check"])
+    assert result.exit_code != 0
+    assert "needs the extra" in result.stderr
