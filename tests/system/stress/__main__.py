@@ -33,6 +33,14 @@ from pathlib import Path
 from aiohttp import ClientError
 
 from coord_client.errors import CoordError
+from tests.system.stress import (  # noqa: F401 (importing them registers their cases)
+    account_cases,
+    acl_cases,
+    crowd_cases,
+    http_cases,
+    operator_cases,
+    watch_cases,
+)
 from tests.system.stress.cases import CASES
 from tests.system.stress.quiet_disk import wait_for_quiet_disk
 from tests.system.stress.world import Result, World, running_cluster

@@ -1,0 +1,14 @@
+"""``make stress`` knows all its cases."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.system.stress.__main__ import CASES
+
+
+def test_every_module_of_cases_is_registered():
+    """Their imports look unused and were once removed, so the run silently left them out."""
+    registered = {load.__module__.rpartition(".")[2] for load, _ in CASES.values()}
+
+    assert registered == {path.stem for path in Path(__file__).parent.glob("*cases.py")}
