@@ -25,6 +25,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from xdist.scheduler import LoadGroupScheduling
 
+from coord.testing.plugin import coord_cluster  # noqa: F401 - works without the entry point
 from tests.support import stacks
 
 pytest_plugins = ["tests.support.tiers"]
