@@ -93,7 +93,8 @@ INSTALL := $(BIN)/python -m pip install --quiet
 # pip therefore does the work if it has an index of its own, or if uv fails.
 install_tools = ! $(BIN)/python -m pip config list | grep -qE '\.(index-url|no-index)=' \
 	&& { [ -x $(BIN)/uv ] || $(INSTALL) --only-binary uv uv; } \
-	&& $(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt $(1) \
+	&& $(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt \
+	  --build-constraint constraints.txt $(1) \
 	|| { echo "installing with pip" && $(INSTALL) --no-compile $(1); }
 
 .DEFAULT_GOAL := help
