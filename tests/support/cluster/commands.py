@@ -27,7 +27,10 @@ def run_coord(
 
 
 async def coord_output(*words: object, environment: Mapping[str, str] | None = None) -> str:
-    """The output of a command that must succeed. It gets a thread, for its own event loop."""
+    """The output of a command that must succeed.
+
+    It runs on a thread, which rules out commands that handle signals, such as ``import``.
+    """
     done = await asyncio.to_thread(run_coord, *words, environment=environment)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
