@@ -58,7 +58,7 @@ class PageCluster(Cluster):
         return f"http://{self.http[node]}/{route}"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageCluster]:
     """Up, with whatever tests before have left in it: each test uses a subtree of its own."""
     cluster = PageCluster(tmp_path_factory.mktemp("page"))
@@ -67,7 +67,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PageCluster]:
     cluster.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def client(cluster: PageCluster) -> Iterator[SyncClient]:
     """A program that uses the cluster."""
     with connect(cluster.hosts, client_name="orders-service") as client:
