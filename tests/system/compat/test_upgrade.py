@@ -182,7 +182,7 @@ async def _load(hosts):
             async with pause:
                 batch = (client.set(contents.LOAD, b"x" * 100, timeout_s=120) for _ in range(8))
                 acknowledged += len(await asyncio.gather(*batch))
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.01)
         assert (await client.get(contents.LOAD)).stat.version == acknowledged > 0
 
     async with connect(hosts, session_timeout_s=60) as client, asyncio.TaskGroup() as tasks:
