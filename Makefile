@@ -5,7 +5,7 @@
 #   make check            lint, types and the quick tests; run it before a commit
 #   make test             the quick tests, and each main use on real processes
 #   make test-long        the slow tests, which CI adds; TESTS=tests/agent selects some
-#   make test-all         every test and every case of the sweeps; takes hours
+#   make test-all         every tier of tests, with the whole sweeps; takes hours
 #   make lint types       static checks only; make format applies automatic fixes
 #   make docs             the documentation site, in build/site
 #   make system-deps      install the system packages that the tests need (Debian, as root)
@@ -99,7 +99,7 @@ install_tools = ! $(BIN)/python -m pip config list | grep -qE '\.(index-url|no-i
 
 .DEFAULT_GOAL := help
 .PHONY: help docs run test test-long test-exhaustive test-releases test-lowest newest-venv \
-	test-newest test-all check lint types types-platforms format fast-test sim simulator campaign crash \
+	test-newest test-newest-all test-all check lint types types-platforms format fast-test sim simulator campaign crash \
 	damage compile compile-quick test-compiled jepsen jepsen-ci jepsen-campaign http-api zk-differential bench \
 	bench-deps node-client system-deps clean \
 	image base-image demo-image compose-test demo wheel fuzz stress soak apps
@@ -191,10 +191,10 @@ test-releases:
 # CI repeats only a part of the tests on the compiled build and on the newest Python. This target
 # repeats those that start no server.
 test-all: COMPILED_TIERS = quick,slow,exhaustive
+test-all: SEQUENCES = 300
+test-all: SEED = 1
 test-all: lint types types-platforms docs test test-long test-exhaustive test-compiled test-newest \
-	crash damage jepsen-ci
-	@$(MAKE) --no-print-directory zk-differential SEQUENCES=300 SEED=1
-	@$(NEWEST_PYTEST) --tiers=quick,slow -m 'not integration and not needs'
+	test-newest-all crash damage jepsen-ci zk-differential
 
 LOWEST := build/lowest
 LOWEST_SUITES := $(addprefix tests/,agent app cli/cluster cli/common cli/security health \
@@ -238,6 +238,9 @@ NEWEST_PYTEST = $(subst $(BIN)/,$(NEWEST)/venv/bin/,$(PYTEST)) --deselect '$(NEW
 test-newest: newest-venv
 	@$(NEWEST_PYTEST) --tiers=quick,smoke $(NEWEST_SUITES)
 	@$(NEWEST_PYTEST) --tiers=slow $(NEWEST_SLOW)
+
+test-newest-all: newest-venv
+	@$(NEWEST_PYTEST) --tiers=quick,slow -m 'not integration and not needs'
 
 compile: $(VENV)/.has-compiler
 	@$(BIN)/python -m deploy.compile
