@@ -99,6 +99,7 @@ def test_messages_use_the_shared_wording():
     assert not _findings(unsafe_in_code, "coord/**/*.py", "deploy/helm/**/*.py")
 
 
+@pytest.mark.slow
 def test_the_manual_the_chart_and_the_web_ui_have_the_safeguards():
     """These cannot call the shared wording, so they must say the same."""
     manual = ("README.md", "docs/guide/*.md", "docs/operations/*.md", "docs/reference/*.md")

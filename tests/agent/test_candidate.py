@@ -99,6 +99,7 @@ def _crash(cluster, host):
     cluster.expire(host.client)
 
 
+@pytest.mark.slow
 async def test_the_highest_priority_succeeds_but_does_not_preempt(join, coord_cluster):
     """That holds for a leader that resigns and for one that disappears."""
     first, low = await join("first"), await join("low", priority=50)
@@ -112,6 +113,7 @@ async def test_the_highest_priority_succeeds_but_does_not_preempt(join, coord_cl
     assert not low.starts
 
 
+@pytest.mark.slow
 async def test_a_requested_successor_stays_whatever_its_priority(join):
     """An operator can move the resource away from the preferred host."""
     high, low = await join("high", priority=200), await join("low", priority=50)
@@ -121,6 +123,7 @@ async def test_a_requested_successor_stays_whatever_its_priority(join):
     await until(lambda: low.is_active)
 
 
+@pytest.mark.slow
 async def test_preemption_waits_for_its_delay(join):
     """A reload shortens the delay and changes the priority without a restart."""
     low, high = await join("low"), await join("high", priority=150, preempt_after_s=3_600)
@@ -137,6 +140,7 @@ async def test_preemption_waits_for_its_delay(join):
     await until(lambda: equal.is_active)
 
 
+@pytest.mark.slow
 async def test_a_candidate_without_priorities_shares_the_election(join, coord_cluster):
     """It sees plain identities in the queue, as release 0.2.0 does, and counts as priority 100."""
     leader, _ = await join("leader", priority=150), await join("low", priority=50)
@@ -177,6 +181,7 @@ async def test_a_kept_resource_does_not_move_after_an_outage(
     assert not standby.saw("fencing")
 
 
+@pytest.mark.slow
 async def test_a_kept_resource_stops_when_the_cluster_names_a_successor(join, coord_cluster):
     """Only the holder was cut off, so the standby does not wait for it."""
     holder, standby = await join("holder", keeps=True), await join("standby", keeps=True)
@@ -208,6 +213,7 @@ async def test_the_log_gives_the_cause_of_a_stop_first_and_ends_with_the_new_sta
     assert "lost the leadership" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_failure_that_repeats_is_logged_once(join):
     """The candidate wins each election, and finds the record of a failed stop."""
     first, second = await join("first"), await join("second")
@@ -224,6 +230,7 @@ async def test_a_failure_that_repeats_is_logged_once(join):
     assert [each.name for each in second.events] == ["failed", "campaigning"]
 
 
+@pytest.mark.slow
 async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch):
     """The record has the identity of the lower one, which does not know it as its own."""
     # The handover to "high" takes "low" out of the queue for a moment. Only a host that would

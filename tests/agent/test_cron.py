@@ -276,6 +276,7 @@ async def test_a_path_with_other_data_is_refused(coord_cluster):
         assert (await client.get("/job")).data == b"mine"
 
 
+@pytest.mark.slow
 async def test_a_reload_lets_the_active_run_finish(coord_cluster, tmp_path):
     """The new schedule and command apply to later runs."""
     events, go = [], tmp_path / "go"
@@ -318,6 +319,7 @@ def test_runs_resume_after_a_jump_ahead_but_do_not_repeat_after_a_jump_back():
     assert history.rewind(MINUTELY, 3_000) == history
 
 
+@pytest.mark.slow
 async def test_a_host_resumes_a_job_whose_history_is_in_the_future(coord_cluster):
     """The job used to wait for 60 days."""
     now = int(time.time())

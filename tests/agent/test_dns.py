@@ -189,6 +189,7 @@ def test_rejected_queries_keep_their_opt_record(payload):
     assert {each.rcode() for each in replies} == {dns.rcode.FORMERR, dns.rcode.NOTIMP}
 
 
+@pytest.mark.slow
 def test_damaged_queries():
     """A damaged query is ignored or gets a valid reply with its id; replies are never answered."""
     good = dns.message.make_query("web.service.coord", "SRV", use_edns=0, pad=8).to_wire()

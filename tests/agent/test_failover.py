@@ -213,6 +213,7 @@ async def test_a_host_that_cannot_start_or_stop_blocks_nobody(hosts, code, probe
     await b.start().wait("started agent")
 
 
+@pytest.mark.slow
 async def test_a_half_started_resource_that_cannot_stop_still_blocks(hosts):
     """The probe after the failed stop finds it running."""
     a, b = hosts
@@ -225,6 +226,7 @@ async def test_a_half_started_resource_that_cannot_stop_still_blocks(hosts):
     await b.start(assume_stopped=True).wait("a failed to stop it")
 
 
+@pytest.mark.slow
 async def test_reload_keeps_the_resource_running(hosts):
     """Checks, fencing and intervals change in place. Another resource needs a restart."""
     a, b = await _start(hosts)

@@ -21,6 +21,7 @@ async def _line(path):
     return text.strip()
 
 
+@pytest.mark.slow
 async def test_jobs_end_independently(tmp_path):
     """A job that ends takes its own daemons with it and leaves the other jobs alone."""
     script = 'trap \'echo TERM >"$1.term"; exit\' TERM; echo $$ >"$1"; sleep 300 & wait'

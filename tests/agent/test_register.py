@@ -58,6 +58,7 @@ def shows(view, status, failure=""):
     )
 
 
+@pytest.mark.slow
 async def test_health_is_published(client, view, tmp_path):
     """Failures during startup are cleared; later ones stay, even if they are tolerated."""
     code = tmp_path / "code"
@@ -131,6 +132,7 @@ async def test_sigterm_drains_before_it_stops_the_command(coord_cluster, view, t
     assert not is_running(int(pid.read_text()))
 
 
+@pytest.mark.slow
 def test_services_command(coord_cluster):
     """Instances are listed, drained by id or endpoint, and undrained even when they are absent."""
 
@@ -184,6 +186,7 @@ async def test_a_reload_keeps_the_instance_available(client, view):
     await asyncio.wait([task])
 
 
+@pytest.mark.slow
 def test_one_command_drains_a_server_that_has_several_ids(coord_cluster):
     """Each director of a migrated pair registers it, and draining its address was refused."""
 

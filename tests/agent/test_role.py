@@ -224,6 +224,7 @@ async def test_a_start_needs_no_cluster(pair):
         await asyncio.wait([task])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_leader_that_kept_its_role_claims_it_again_only_after_another(pair, is_replaced):
     """The other host's claim, for example to a floating address, would otherwise stand."""
@@ -247,6 +248,7 @@ async def is_late_deleted(client):
     return not await client.exists("/db/late")
 
 
+@pytest.mark.slow
 async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
     """Until the host is elected again, its own gain would make it a second primary."""
     a, b = await pair.start("gain")
@@ -294,6 +296,7 @@ async def test_a_late_gain_is_not_lost_with_the_reply_to_its_deletion(pair, monk
     await until(lambda: a.ran == ["gain", "gain"], pair.lines)
 
 
+@pytest.mark.slow
 async def test_a_late_gain_during_an_outage_is_followed_by_the_leaders(pair):
     """The leader is elected again with a newer token, but that alone runs no command."""
     a, b = await pair.start("gain")
@@ -328,6 +331,7 @@ async def test_a_slow_gain_of_the_former_leader_is_followed_by_the_leaders(pair,
     await until(lambda: [name for name, _ in pair.lines()] == ["b", "a", "b"], pair.lines)
 
 
+@pytest.mark.slow
 async def test_a_gain_that_waited_is_skipped_if_the_role_is_gone(pair):
     """It would promote a second primary."""
     a, b = pair.hosts
@@ -343,6 +347,7 @@ async def test_a_gain_that_waited_is_skipped_if_the_role_is_gone(pair):
     assert a.ran == ["gain", "loss", "loss"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_led", [False, True])
 async def test_a_host_does_not_campaign_while_it_is_being_demoted(pair, has_led):
     """It took the role back, and its own slow demotion then discarded the clients' writes."""
@@ -379,6 +384,7 @@ async def test_a_host_that_stops_before_it_has_a_role_is_demoted(pair):
     assert a.ran == ["standby"]
 
 
+@pytest.mark.slow
 async def test_a_host_that_starts_and_cannot_take_over_is_demoted(pair, monkeypatch):
     """It won each election at once, and so never saw the other host, which kept its role."""
     monkeypatch.setattr(predecessor, "CONFIRM_S", 0)

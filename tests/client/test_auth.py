@@ -84,6 +84,7 @@ async def test_credentials_outlive_the_session(cluster: MemoryCluster) -> None:
         assert ("digest", "alice") in await client.who_am_i()
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_refused_credential_fails_the_start(cluster: MemoryCluster) -> None:
     """start() raises AuthFailedError, which names the user and never the password."""

@@ -132,6 +132,7 @@ async def test_one_revision_through_loads_and_faults(coord_cluster, monkeypatch)
         assert len(model.states) > 10
 
 
+@pytest.mark.slow
 async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, monkeypatch):
     """The watch paused after each bufferful, so a cache never caught up with a busy writer."""
     monkeypatch.setattr("coord_client.watches.BUFFER_CHANGES_MAX", 25)
@@ -150,6 +151,7 @@ async def test_a_backlog_larger_than_the_buffer_is_replayed_once(coord_cluster, 
         assert ask.call_count == 1
 
 
+@pytest.mark.slow
 async def test_compacted_history_becomes_one_update(monkeypatch):
     """The old contents stay readable until the new ones are complete."""
     options = partial(StoreOptions, limits=ApplyLimits(history_entries=64))

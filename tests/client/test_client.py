@@ -112,6 +112,7 @@ async def test_children_are_paged_inside(cluster: MemoryCluster) -> None:
         assert [page.after for page in pages] == ["", "2", "", "2", "5"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 async def test_recursive_delete(cluster: MemoryCluster) -> None:

@@ -143,6 +143,7 @@ async def test_lagging_servers_cause_no_expiry(cluster):
         assert hold.is_held
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spread", [0.0, 0.5, 0.9])
 @fast_in_virtual_time
 async def test_no_session_is_opened_while_the_hosts_lead_to_two_clusters(spread):
@@ -194,6 +195,7 @@ async def test_while_only_a_stray_answers_locks_end_but_the_session_waits():
         assert not net.new.sessions_opened
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_survivor_without_a_quorum_does_not_block_the_restored_cluster():
     """Neither for a new client nor for a running one."""

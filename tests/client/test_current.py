@@ -207,6 +207,7 @@ async def test_current_copies_cost_no_request(cluster):
             assert await requests_of_a_lock() == without
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "error"), [("invalid", DecodeError), ("unreadable", errors.NoAuthError)]
 )

@@ -140,6 +140,7 @@ async def test_a_failure_counts_although_its_task_is_then_cancelled(hosts, path)
         assert len(await queue.dead_letters()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_block", [False, True])
 async def test_a_shutdown_is_no_attempt(hosts, path, has_block):
     """A deployment that stopped each consumer in turn made a dead letter of a long job."""

@@ -31,6 +31,7 @@ FOREIGN = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "whose"), FOREIGN.items())
 def test_contender_of_another_library_is_refused(name: str, whose: str) -> None:
     """Lock and election name the node found and whose it is, and leave no contender behind."""

@@ -70,6 +70,7 @@ async def test_grant_belongs_to_one_contender_of_a_session(clients):
     assert (await last).token > hold.token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fate", ["returns", "cancelled", "expired"])
 async def test_waiter_that_is_cut_off(cluster, clients, fate):
     """It keeps the grant only if it still wants the lock and its session is open."""

@@ -143,6 +143,7 @@ async def test_a_contender_of_an_unknown_library_is_refused(client):
         await Lock(client, "/a").acquire()
 
 
+@pytest.mark.slow
 async def test_only_unused_paths_that_nobody_changed_are_deleted(monkeypatch):
     """A deleted path is created again, and its tokens keep increasing."""
     settings = functools.partial(NodeSettings, reap_interval_ms=100)
@@ -206,6 +207,7 @@ async def test_readers_share_and_do_not_overtake_a_writer(client):
         await client.transaction().add(hold.guard()).commit()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("permits", [2, 10])
 async def test_each_release_of_a_semaphore_admits_one_waiter(client, permits):
     """With watches on single contenders, and on the list of children."""

@@ -587,6 +587,7 @@ def test_the_end_of_the_event_loop_waits_for_no_task_that_starts_meanwhile(clust
     assert not has_waited
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("iterations", range(16))
 def test_no_task_stays_behind_on_an_event_loop_that_has_ended(cluster, step, iterations):
     """A new hold's watchdog did. It could not use the client there, and reported the hold lost."""
@@ -663,6 +664,7 @@ def test_slow_work_keeps_the_session_after_the_block(cluster, step):
         assert client.work_queue("/q").size() == 0, "the job's acknowledgement was refused"
 
 
+@pytest.mark.slow
 @on_both_lock_paths
 @pytest.mark.parametrize("error", [None, OSError, KeyboardInterrupt])
 def test_only_a_signal_keeps_a_lock_for_a_pool(cluster, step, error):

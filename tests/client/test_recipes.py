@@ -85,6 +85,7 @@ async def test_token_is_the_revision_of_the_grant(cluster: MemoryCluster) -> Non
         assert hold.token > cluster.nodes["/other"].stat.mzxid
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 async def test_contenders_are_served_in_order(cluster: MemoryCluster) -> None:

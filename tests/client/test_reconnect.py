@@ -104,6 +104,7 @@ async def test_frozen_node_is_left_in_a_moment(cluster: MemoryCluster) -> None:
         assert client.session_id == session
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_node_without_a_leader_is_left_while_the_session_lives(
     cluster: MemoryCluster,

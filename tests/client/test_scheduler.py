@@ -66,6 +66,7 @@ async def test_three_copies_are_replaced_at_every_phase_of_a_run(cluster, wall_c
     assert runs[-1].status == "succeeded"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize(
     "kind", [ValueError, TimeoutError, errors.NoAuthError, asyncio.CancelledError]
@@ -87,6 +88,7 @@ async def test_a_failure_is_logged_and_recorded(cluster, caplog, kind):
     assert [bool(it.exc_info) for it in caplog.records if "failed" in it.message] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @pytest.mark.parametrize("cause", ["shutdown", "timeout", "expiry"])
 @fast_in_virtual_time
@@ -126,6 +128,7 @@ async def test_a_client_runs_one_scheduler_per_path(cluster):
             await Scheduler(client, "/job", every_s=1).run_forever(lambda run: run.wait_lost())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock")
 @fast_in_virtual_time
 async def test_only_expressions_need_the_extra(cluster, monkeypatch):
@@ -201,6 +204,7 @@ def test_blocking_function(coord_cluster):
     assert runs == list(zip(seen, ["failed", "succeeded"], strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("wall_clock", "slow_replies")
 @pytest.mark.parametrize("is_restarted", [False, True])
 @fast_in_virtual_time

@@ -195,6 +195,7 @@ async def test_runs_that_all_hang_do_not_pile_up(cluster, is_call):
     assert 3 < len(hung) < 15
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_pause_ends_when_the_hung_calls_return(cluster, caplog):
     """The pause would otherwise last about as long as the fault did."""
@@ -213,6 +214,7 @@ async def test_a_pause_ends_when_the_hung_calls_return(cluster, caplog):
     assert (await history(cluster, 10))[-4].detail.endswith("paused after its runs hung")
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_copy_that_cannot_stop_a_lost_run_skips_nothing_for_others(cluster):
     """It may start no run itself, and used to record each as skipped if it was the first to ask."""
@@ -225,6 +227,7 @@ async def test_a_copy_that_cannot_stop_a_lost_run_skips_nothing_for_others(clust
             assert statuses(await history(cluster))[1:20] == ["succeeded"] * 19
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_cache_that_stalls_after_a_claim_blocks_no_other_copy(cluster):
     """The claimed run used to wait for it without a limit."""
@@ -315,6 +318,7 @@ async def test_the_only_copy_loses_no_run_by_failing(
     assert late[14] < 0.01
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
 async def test_a_copy_that_each_run_crashes_leaves_the_runs_to_a_healthy_one(cluster):
     """Its supervisor restarts it under a new name, without a memory of the failure."""

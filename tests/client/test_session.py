@@ -121,6 +121,7 @@ def test_every_write_happens_once_in_order_and_its_caller_knows(steps: list[Any]
         assert read.reply is not None
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_without_expiry_every_write_succeeds(steps: list[Any]) -> None:
     """Cuts and transient refusals alone never surface."""

@@ -324,6 +324,7 @@ def test_interrupted_reader_of_a_stream_misses_nothing(
     assert batch.changes[0].path == "/a"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
 def test_use_after_fork_is_refused() -> None:
     """The child must not touch its parent's session: each call raises; close does nothing."""
@@ -403,6 +404,7 @@ print(refusals > 5)
     assert outcome.stdout.split() == ["True"], outcome.stderr
 
 
+@pytest.mark.slow
 @needs_signals
 def test_signal_handler_may_close_a_client_that_is_starting() -> None:
     """SIGTERM while no node answers: the program does not go on to open a session."""
@@ -433,6 +435,7 @@ print(len(cluster.sessions), threading.active_count())
     assert outcome.stdout.split() == ["True", "0", "1"], outcome.stderr
 
 
+@pytest.mark.slow
 def test_interpreter_exit_ends_the_session() -> None:
     """A program that forgets to close still exits at once, and its session has ended; its own exit
     handlers may use the client."""

@@ -86,6 +86,7 @@ async def test_hold_lost_in_an_outage(cluster, caplog, subject):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subject", HOLDS)
 @fast_in_virtual_time
 async def test_hold_deleted(cluster, caplog, subject):

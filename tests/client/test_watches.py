@@ -245,6 +245,7 @@ async def test_list_and_watch_leaves_nothing_between(cluster: MemoryCluster) -> 
         stream.close()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @in_virtual_time
 @pytest.mark.parametrize("values", [True, False])

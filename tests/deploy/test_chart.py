@@ -361,6 +361,7 @@ def test_a_surplus_pod_stays_until_it_is_told_to_stop(own, tmp_path):
     assert stop_time(3, lambda _s: (own, [UP, DELETED]), tmp_path / "log", told=told) == 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("others", "waits"), [([UP, DELETED], True), ([UP, UP], False), ([DELETED] * 2, False)]
 )

@@ -322,6 +322,7 @@ def test_kubernetes_takes_the_manifests() -> None:
     accepted(sys.executable, "-m", "kubernetes_validate", "--strict", *files)
 
 
+@pytest.mark.slow
 def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
     """Started as the image and the manifest do it, it could be added: it does not advertise the
     address at which it listens, which is every one."""

@@ -85,6 +85,7 @@ def test_targets_and_modules_exist(page: Path) -> None:
         assert importlib.util.find_spec(module) is not None, module
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
 def test_addresses_of_the_api_exist(page: Path) -> None:
     """In commands, and wherever else one is named."""
@@ -96,6 +97,7 @@ def test_addresses_of_the_api_exist(page: Path) -> None:
         assert is_known or found == "/v1/", found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [name for name in NAMES if not name.startswith(("README", "docs/guide/"))]
 )
@@ -109,6 +111,7 @@ def test_programs_import_what_there_is(name: str) -> None:
                 assert not missing, f"{node.module}: {missing}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES, ids=NAMES)
 def test_configurations_are_valid(page: Path, tmp_path: Path) -> None:
     """As they are shown, without anything added."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_a_server_that_has_caught_up_holds_what_was_committed_a_moment_ago(steps):
     """Whatever happens to the probes, their answers and the entries."""

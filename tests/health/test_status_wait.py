@@ -117,6 +117,7 @@ def test_a_member_that_is_not_needed_delays_a_stop_but_does_not_prevent_it(state
     assert passes_at(lambda now_ms: cluster(now_ms, **state), limit_ms=10_000) == 10_000
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_of_five_waits_for_the_server_that_is_returning():
     """It takes 20 s to start, and then two minutes to catch up."""
 

@@ -10,8 +10,9 @@ import pytest
 from tests.jepsen_lite import agreement
 from tests.jepsen_lite.drawing import SUBJECTS
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("name", SUBJECTS)
 def test_checker_agrees_with_brute_force(name: str) -> None:
     """Legal histories are never accused; illegal ones are found, by exact checkers all of them,

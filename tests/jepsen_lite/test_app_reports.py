@@ -80,6 +80,7 @@ def history_of(takeovers, copies=3):
     return history
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from(CORRECT), min_size=1, max_size=8),
     st.lists(st.sampled_from(WRONG), max_size=1),
@@ -338,6 +339,7 @@ def test_kill_reaches_a_child_in_another_session(tmp_path):
     wait_until(lambda: not is_alive(child))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "status"),
     [

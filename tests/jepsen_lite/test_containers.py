@@ -106,6 +106,7 @@ async def test_who_ends_by_himself_is_known(container: Container, fake: FakeEngi
     assert container.died_by_itself
 
 
+@pytest.mark.slow
 async def test_isolation_takes_all_networks_and_gives_them_back(
     container: Container, fake: FakeEngine
 ) -> None:
@@ -149,6 +150,7 @@ def test_one_run_at_a_time_and_what_was_left_is_removed(fake: FakeEngine, tmp_pa
     assert all("--volumes" in asked for asked in downs)
 
 
+@pytest.mark.slow
 async def test_what_the_engine_refuses_is_said(fake: FakeEngine, tmp_path: Path) -> None:
     """And the project is left empty."""
     file = tmp_path / "compose.yml"

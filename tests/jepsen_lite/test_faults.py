@@ -241,6 +241,7 @@ async def test_a_fault_without_effect_is_healed_and_complained_of(tmp_path: Path
     assert not history.faults[0].verified
 
 
+@pytest.mark.slow
 async def test_a_fault_lasts_until_it_is_seen_to_work(tmp_path: Path) -> None:
     """On a slow machine nobody may have tried to cross a cut way yet."""
     fault = Scripted(verify=NoEffectError("not yet"), not_yet=3)

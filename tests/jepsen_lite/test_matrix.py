@@ -142,6 +142,7 @@ def test_a_mistake_of_the_tool_does_not_end_the_campaign(
     assert ledger.rows()[0]["why"][0].startswith("internal error: KeyError('harness') (see")
 
 
+@pytest.mark.slow
 @forks
 def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRun]) -> None:
     """Whatever order they end in: a row for each, written by one."""

@@ -130,6 +130,7 @@ def test_rates_add_up() -> None:
     assert {bucket.p50_ms for bucket in stats.buckets if bucket.p50_ms} >= {5.0}
 
 
+@pytest.mark.slow
 def test_offending_operations_are_always_drawn() -> None:
     """A history too large to draw is sampled around what is wrong."""
     history = History(model="register")

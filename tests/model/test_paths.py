@@ -73,6 +73,7 @@ def test_a_sequential_create_may_name_only_the_parent() -> None:
         check_path("/queue/")
 
 
+@pytest.mark.slow
 @given(st.lists(NAMES, min_size=1, max_size=5))
 def test_parent_and_name_undo_join(names: list[str]) -> None:
     """A path is its parent and its name."""

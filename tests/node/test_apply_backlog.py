@@ -39,6 +39,7 @@ def keep_reconnecting(trio, server, request):
     trio.pass_ms(100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seen", ["nothing new", "a later revision", "its own open"])
 def test_a_client_that_keeps_reconnecting_keeps_its_session(trio, seen):
     """Its handshake waits for the tree, or for a session that the server does not know yet."""

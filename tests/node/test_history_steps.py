@@ -125,6 +125,7 @@ def test_alternating_lookups_decode_each_delete_once(log, monkeypatch):
     assert sum(map(len, pieces)) == len(PATHS) - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["KEPT_ROWS_MAX", "KEPT_BYTES_MAX"])
 def test_many_short_searches_pause(usual, limit, monkeypatch):
     """The cache has room for one row, so each lookup decodes 50 changes."""
@@ -167,6 +168,7 @@ def test_a_quick_lookup_gives_up_on_a_long_search(log, reads):
     assert log.reader.quick_last_acl("/x") == OPEN
 
 
+@pytest.mark.slow
 def test_a_replay_counts_rows_without_changes(usual, reads):
     """The journal has 100 blocks of opened sessions."""
     seen, found = usual.reader.revision, []

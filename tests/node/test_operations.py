@@ -119,6 +119,7 @@ def test_audited_fields_exist_and_hold_no_bytes():
         assert not [it for it in declared.audited if "bytes" in str(kind.__annotations__[it])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", USE_A_ZNODE)
 def test_roles_confine_every_operation(kind):
     """A grant on another subtree allows nothing, and a read grant allows no write."""
@@ -172,6 +173,7 @@ def test_a_new_kind_of_entry_needs_a_feature_level(kind, level):
         assert ("requires feature level" in str(peer.call(request).body)) == (kind not in known)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("op", ADMIN)
 def test_every_admin_operation_has_a_handler_and_checks_its_caller(op, monkeypatch):
     """The declaration alone restricts an operation, whichever kind of handler serves it."""

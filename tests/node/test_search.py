@@ -217,6 +217,7 @@ def test_unpacking_is_complete_only_with_the_whole_content(members, chunk_bytes)
         assert content.is_complete == (stored == value)
 
 
+@pytest.mark.slow
 def test_gzip_values_are_searched_unpacked_and_in_steps():
     """Those that could not be searched to their end are counted."""
     single = Single()

@@ -98,6 +98,7 @@ def below_containers(entries):
     return peer, since
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
 @pytest.mark.parametrize("entries", [300, 3_000])
 def test_the_acls_of_container_ancestors_are_loaded_in_steps(monkeypatch, entries):

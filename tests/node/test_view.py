@@ -114,6 +114,7 @@ def test_every_query_is_tested():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", QUERIES)
 def test_a_query_needs_both_the_acl_and_a_role(name):
     world = World()
@@ -182,6 +183,7 @@ def read_each(view, paths):
         yield from view.get(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "query",
     [

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -37,6 +38,7 @@ def test_nobody_agrees_to_nothing() -> None:
     assert verdict([], {1: True}) is Verdict.LOST
 
 
+@pytest.mark.slow
 @given(groups, ballots)
 def test_a_verdict_is_final_exactly_when_it_cannot_change(
     voters: list[int], votes: dict[int, bool]
@@ -58,6 +60,7 @@ def test_a_verdict_is_final_exactly_when_it_cannot_change(
     assert verdict(voters, votes) is expected
 
 
+@pytest.mark.slow
 @given(groups, groups, ballots)
 def test_a_joint_verdict_needs_both(
     incoming: list[int], outgoing: list[int], votes: dict[int, bool]
@@ -75,6 +78,7 @@ def test_a_joint_verdict_needs_both(
         assert result is Verdict.PENDING
 
 
+@pytest.mark.slow
 @given(groups, ballots)
 def test_without_an_outgoing_configuration_one_decides(
     voters: list[int], votes: dict[int, bool]

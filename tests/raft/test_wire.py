@@ -135,6 +135,7 @@ def test_every_message_has_a_description(cls: type[Message], data: st.DataObject
     assert f"{type(message).__name__} t{message.term}" in line
 
 
+@pytest.mark.slow
 @given(messages, st.data())
 def test_damaged_messages_are_refused(message: Message, data: st.DataObject) -> None:
     """A field replaced by junk either is a message of that kind still, or a ValueError."""
@@ -149,6 +150,7 @@ def test_damaged_messages_are_refused(message: Message, data: st.DataObject) -> 
     assert from_wire(to_wire(other)) == other
 
 
+@pytest.mark.slow
 @given(junk)
 def test_junk_is_refused(value: Any) -> None:
     """Whatever is not a message is a ValueError, never another exception."""
@@ -184,6 +186,7 @@ def test_malformed_messages_are_refused(wire: list[Any]) -> None:
         from_wire(wire)
 
 
+@pytest.mark.slow
 @given(memberships)
 def test_memberships_survive_encoding(membership: Membership) -> None:
     """The payload of a CONFIG entry gives back the configuration."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from coord.server.newcomers import Newcomers
 
 TIMEOUT_MS = 20
@@ -38,6 +40,7 @@ async def test_the_silent_are_given_up_oldest_first() -> None:
     assert not len(newcomers)
 
 
+@pytest.mark.slow
 async def test_nobody_is_given_up_early() -> None:
     """The timer of an older one, long gone, does not count for who came later."""
     timeout_ms = 20 * TIMEOUT_MS  # A busy machine must not sleep for so long.

@@ -13,9 +13,9 @@ from collections import Counter
 import pytest
 
 TIERS = ("quick", "smoke", "slow", "exhaustive")
-QUICK_S = 0.5
-TOLERANCE = 5
-"""A busy machine, or being the first to import a package, can make a test this much slower."""
+QUICK_S = 0.25
+TOLERANCE = 20
+"""A busy machine, or being the first to fill a cache, can make a test this much slower."""
 
 _SLOW_MARKERS = ("slow", "integration", "needs")
 _SLOW_FILE = re.compile(

@@ -146,6 +146,7 @@ async def test_large_messages_and_the_subject_arrive(pki, version):
     assert echoed == data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("client", "said", "cause"),
     [

@@ -136,6 +136,7 @@ async def test_only_a_later_list_of_the_same_scope_lifts_a_hold(pki, server, cap
     assert "drops earlier revocations" in caplog.text
 
 
+@pytest.mark.slow
 async def test_an_indirect_list_names_another_cas_certificates(pki, server):
     """The issuer in one entry also applies to those that follow."""
     ca, publisher = Party("ca"), Party("publisher")
@@ -147,6 +148,7 @@ async def test_an_indirect_list_names_another_cas_certificates(pki, server):
     assert await server.admits("bob", "eve", "mallory") == ["bob"]
 
 
+@pytest.mark.slow
 async def test_the_digest_depends_only_on_the_entries(pki, server):
     """`coord status` compares it between servers."""
     ca = Party("ca")

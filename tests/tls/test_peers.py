@@ -68,6 +68,7 @@ async def pair(*tls):
         await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "second", "plaintext"),
     [("required", "required", 0), ("optional", "required", 0), ("optional", None, 2)],

@@ -48,6 +48,7 @@ def views(*servers):
     return [NodeView("", id=n, tls=tls.status()) for n, tls in enumerate(servers, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listener", ["client", "http", "peer"])
 async def test_its_connections_are_closed(pki, old, listener, caplog):
     """They went on writing, although replacing the CA is the remedy for a stolen key."""
@@ -67,6 +68,7 @@ async def test_its_connections_are_closed(pki, old, listener, caplog):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["damaged key", "renewals", "other CAs"])
 async def test_they_are_closed_whatever_happens_to_the_files_next(pki, old, trouble):
     """The close waited for a check that found the files valid and unchanged."""
@@ -100,6 +102,7 @@ async def test_a_link_that_the_server_dialled_is_closed(pki, old):
             await tls.peers().connect(Echo(), HOST, port, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["resumed session", "slow handshake"])
 async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way):
     own = trusting(pki.server(), old.ca.certificate, pki.ca.certificate)
@@ -142,6 +145,7 @@ async def test_an_earlier_handshake_does_not_let_a_client_back_in(pki, old, way)
             assert not await echoes(meanwhile=remove_ca)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rest", ["nothing", "one CA", "one and a half"])
 async def test_a_half_written_file_closes_nothing(pki, old, rest):
     cas = pki.ca.certificate, old.ca.certificate
@@ -239,6 +243,7 @@ async def test_files_from_the_replaced_ca_are_refused(pki, old):
         assert await is_served(await connect(port, pki.client()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["undone mistake", "organisation's older CA"])
 async def test_other_sudden_changes_of_the_ca_are_followed(pki, old, change):
     old.directory = pki.directory
@@ -257,6 +262,7 @@ async def test_other_sudden_changes_of_the_ca_are_followed(pki, old, change):
             assert await is_served(await connect(port, each.client()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("had_list", [False, True])
 async def test_a_revocation_with_the_replaced_ca_is_reported(pki, old, had_list):
     """It counted as in force. The list that was left over is no fault, and the remedy works."""
@@ -280,6 +286,7 @@ async def test_a_revocation_with_the_replaced_ca_is_reported(pki, old, had_list)
     assert await reported() == (1, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_in_bundle", [False, True])
 async def test_the_list_of_an_intermediate_ca_that_only_clients_send_is_no_fault(
     pki, was_in_bundle

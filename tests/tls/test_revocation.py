@@ -24,6 +24,7 @@ from tests.support.tls.pki import DAY, Pki, configured, crl
 from tests.support.tls.serving import HOST, Echo, connect, is_served, listening
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("listener", "encoding"), [("client", "PEM"), ("peer", "DER")])
 async def test_a_new_list_closes_and_refuses_only_what_it_names(pki, listener, encoding):
     """Even while the server's own files cannot be loaded."""
@@ -121,6 +122,7 @@ async def test_a_revoked_ca_above_a_trusted_one_is_found(pki):
         assert not await is_served(await connect(port, alice))
 
 
+@pytest.mark.slow
 async def test_a_faulty_file_leaves_the_previous_lists_in_force(pki, tmp_path):
     """At startup it is an error."""
     file, good = tmp_path / "lists.pem", crl(pki, pki.client())

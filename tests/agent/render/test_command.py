@@ -43,6 +43,7 @@ def test_a_copy_of_a_shipped_template_gives_the_same_file(render):
     assert Path("out").stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("second_line", "message"),
     [
@@ -130,6 +131,7 @@ def test_errors_are_in_the_templates_terms(render, text, expected):
     assert expected in result.stderr
 
 
+@pytest.mark.slow
 def test_a_shipped_template_saves_the_file_that_it_replaces(render):
     """Once, with its permissions. --backup keeps each previous version that was in use."""
     Path("out").write_text("the distribution's")

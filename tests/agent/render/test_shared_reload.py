@@ -111,6 +111,7 @@ async def test_the_interval_holds_without_a_state_directory(monkeypatch):
     assert interval.left_s(3600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", ["grep -v 9 {}", "grep -v 9 b"], ids=["before", "in-place"])
 async def test_a_rejected_file_is_not_loaded_and_holds_no_other_back(client, check):
     """A reload for one file could read another while that was in place for its check."""

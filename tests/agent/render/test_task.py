@@ -112,6 +112,7 @@ async def test_constant_changes_do_not_starve_the_file(client, dest):
     assert dest.read_text() != "0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", ["grep good {}", "grep good *.conf"], ids=["before", "in-place"])
 async def test_a_failed_check_keeps_the_last_good_file(client, dest, monkeypatch, check):
     """Nothing is reloaded, the check's output is reported, and the next good value is used."""
@@ -189,6 +190,7 @@ async def test_an_outage_keeps_the_file(cluster, dest):
             await renderer.wait_text("new")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
 async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running):
     """Whether or not the renderer saw the loss. Those that do not return go in the end."""

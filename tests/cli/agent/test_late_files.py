@@ -160,6 +160,7 @@ def test_the_agent_waits_for_its_token(start, coord_cluster, is_in_file):
     assert Path("log").read_text().count("waiting to connect") == 1
 
 
+@pytest.mark.slow
 def test_an_agent_that_waits_has_metrics_and_drains_and_stops(start, monkeypatch, tmp_path):
     """It has no connection yet."""
     monkeypatch.setattr("coord.cli.agent.status.SERVICE_DIRECTORY", tmp_path)

@@ -78,6 +78,7 @@ async def _loaded(cluster: CommandCluster, work: str, plan: Plan = PLAN) -> Outc
 # --- latencies ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(st.lists(st.floats(2e-6, 3_000.0), min_size=1, max_size=60), st.floats(0.01, 1.0))
 def test_quantiles_are_near_the_truth(samples: list[float], share: float) -> None:
     """At least as high as the sample of that rank, at most two in a hundred higher."""

@@ -160,6 +160,7 @@ def test_waiting_allows_no_stop_while_a_voter_often_falls_silent(monkeypatch, si
     assert done.stderr.count("the leader did not hear from server 3") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 2])
 def test_waiting_allows_no_stop_in_a_cluster_that_needs_every_voter(monkeypatch, voters):
     """A restored cluster is healthy before its other servers have been promoted."""

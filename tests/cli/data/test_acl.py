@@ -177,6 +177,7 @@ def test_every_command_that_contacts_a_cluster_takes_credentials() -> None:
     assert list(lacking(root, "coord")) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DATA_COMMANDS)
 def test_every_data_command_says_who_asks(name: str, tmp_path: Path) -> None:
     """File, variable and prompt are handed to the client together, each once."""

@@ -128,6 +128,7 @@ def test_an_older_server_is_refused(client, monkeypatch, unknown):
             client.get(path, revision=revision)
 
 
+@pytest.mark.slow
 def test_a_revert_to_what_the_status_shows_works(hosts, client):
     """On a new cluster and after history was dropped. One revision further back is refused."""
     for number in range(70):

@@ -91,6 +91,7 @@ def test_a_failure_is_still_one_json_value(world):
     assert "--inherit-acl" in failure["warnings"][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("perms", [CREATE, CREATE | READ], ids=["unreadable", "masked"])
 @pytest.mark.parametrize("argv", [["create", "-p", "/app/a/b"], ["txn", "create /app/a"]])
 def test_a_hidden_acl_is_copied_without_locking_the_user_out(world, perms, argv):

@@ -73,6 +73,7 @@ def test_cp_merges_replaces_and_is_undone(world):
     world.run("cp", "/app/b", "/app", "-y", code=exits.REFUSED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", ["/app", "/app/new", "/app/missing/new"])
 def test_a_copy_that_opens_production_offers_one_that_does_not(world, target):
     world.make(app_db=b"30", staging_db=b"50", staging_more_x=b"1")
@@ -109,6 +110,7 @@ def test_a_parent_that_is_restricted_during_the_prompt_stops_the_copy(world, mon
     assert world.client.children("/app") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", [("/app", "-r", "--only-missing"), ("/app/password",), ("/app/password", "-r")]
 )

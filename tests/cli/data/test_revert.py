@@ -183,6 +183,7 @@ def test_container_and_ttl_types_are_restored(world):
     assert (types["/app/ttl"]["type"], types["/app/ttl"]["ttl_ms"]) == ("persistent_ttl", 3_600_000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_large", [False, True])
 @pytest.mark.parametrize("was", [CreateMode.CONTAINER, CreateMode.PERSISTENT])
 def test_a_container_that_loses_its_children_is_kept(world, request, was, is_large):
@@ -312,6 +313,7 @@ def test_a_delete_needs_no_admin_permission(world, monkeypatch):
     assert list(world.tree()) == ["/app"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("lacking", [WRITE, ADMIN, CREATE, DELETE])
 def test_a_missing_permission_is_found_before_the_first_write(world, lacking):

@@ -95,6 +95,7 @@ def site(tmp_path, monkeypatch):
         yield one
 
 
+@pytest.mark.slow
 @KINDS
 def test_a_subtree_is_restored_and_the_restore_is_undone(site, kind):
     """Only a backup shows that a znode did not exist."""
@@ -130,6 +131,7 @@ def test_types_and_a_stricter_acl_are_restored(site):
     assert site.restore(file).stdout.startswith("nothing to restore")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["history", "backup", "export"])
 def test_only_missing_keeps_a_new_job_with_an_old_name(site, kind):
     """And the next sequential name is free."""
@@ -188,6 +190,7 @@ def test_undo_recreates_an_emptied_container_but_no_other_parent(site):
     assert site.tree("/other") == {}
 
 
+@pytest.mark.slow
 @KINDS
 def test_a_live_lock_stays_and_a_former_holder_stays_gone(site, kind):
     """The file was saved while other locks were held."""
@@ -202,6 +205,7 @@ def test_a_live_lock_stays_and_a_former_holder_stays_gone(site, kind):
         assert set(site.tree()) - {"/app/old"} == {"/app", "/app/a", *held}
 
 
+@pytest.mark.slow
 @KINDS
 def test_a_copy_to_another_cluster_path_and_chroot(site, kind):
     """--from-path is a full path, and PATH is relative to the chroot."""
@@ -371,6 +375,7 @@ def test_the_commands_of_the_manual(site):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--only-missing",)])
 @pytest.mark.parametrize("source", ["--from", "--to"])
 def test_containers_of_busy_locks_do_not_stop_a_restore(site, monkeypatch, source, flags):

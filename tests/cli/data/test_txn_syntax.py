@@ -186,6 +186,7 @@ def test_any_json_object_survives(document, indent) -> None:
 _PIECES = st.sampled_from([*" \n'\"\\{}[]:,.a1", '"a"', "'a b'", '["a"]', '{"a":', "\\ "])
 
 
+@pytest.mark.slow
 @given(st.lists(_PIECES, min_size=1, max_size=6).map("".join))
 def test_only_json_is_read_differently_from_a_shell(written) -> None:
     """Releases up to 0.5.0 split each line with shlex."""

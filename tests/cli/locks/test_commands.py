@@ -90,6 +90,7 @@ def _waiting_program(service: Service, *, stubborn: bool = False) -> list[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verb", "role"), [("elect", "leader"), ("lock", "holder")])
 def test_command_knows_its_hold(service: Service, tmp_path: Path, verb: str, role: str) -> None:
     """The command finds token, role, path and the record for a guard in its environment."""
@@ -113,12 +114,14 @@ def test_command_knows_its_hold(service: Service, tmp_path: Path, verb: str, rol
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["elect", "lock"])
 def test_exit_code_is_the_commands(service: Service, verb: str) -> None:
     """What the command returns is what a script sees."""
     assert service.run(verb, "/job", *_python("raise SystemExit(7)")).exit_code == 7
 
 
+@pytest.mark.slow
 def test_hold_is_released_at_the_end(service: Service) -> None:
     """The next one holds at once, under a greater token."""
     tokens = [
@@ -231,6 +234,7 @@ def test_a_free_lock_is_obtained_without_waiting(service: Service) -> None:
     assert result.exit_code == 7, result.output
 
 
+@pytest.mark.slow
 def test_again_waits_for_the_next_turn(service: Service, tmp_path: Path) -> None:
     """With --again a lost hold is followed by another, under a greater token."""
     tokens = tmp_path / "tokens"
@@ -301,6 +305,7 @@ def test_an_ephemeral_node_that_is_gone_is_not_held(
     assert "/here was deleted" in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code"), [("/no/such/command", exits.NOT_FOUND), ("/", exits.NOT_EXECUTABLE)]
 )

@@ -129,6 +129,7 @@ def test_kernel_kills_the_group_if_no_supervisor_survives(start):
     assert _all_gone(process, 20)
 
 
+@pytest.mark.slow
 def test_leftovers_are_killed_even_if_the_helpers_were_stopped(start):
     """The exit code remains the job's."""
     process = start(DETACHING)
@@ -154,6 +155,7 @@ def test_lease_expires_while_coord_is_stopped(start):
     assert process.wait() == exits.TEMPORARY
 
 
+@pytest.mark.slow
 def test_job_does_not_start_on_an_expired_lease(start):
     """A pause may come between getting the lock and starting the job."""
     process = start("echo ran", LEASE="0")
@@ -162,6 +164,7 @@ def test_job_does_not_start_on_an_expired_lease(start):
     assert process.returncode == exits.TEMPORARY
 
 
+@pytest.mark.slow
 def test_process_that_keeps_changing_its_pid_is_killed(start):
     """It forks, leaves its session and exits in a loop."""
     program = """
@@ -181,6 +184,7 @@ print("survived")
     assert process.stdout.read() == b""
 
 
+@pytest.mark.slow
 def test_process_group_is_killed_on_other_systems(start, tmp_path):
     """The helpers run as they would without subreapers."""
     runner = tmp_path / "runner.py"

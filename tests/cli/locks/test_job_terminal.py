@@ -63,6 +63,7 @@ def shell():
     shell.close()
 
 
+@pytest.mark.slow
 def test_keyboard_and_job_control(shell):
     """Input, Ctrl-Z, bg, fg and Ctrl-C."""
     shell.expect(f"{RUN} {ECHO}\n", "ready")
@@ -76,6 +77,7 @@ def test_keyboard_and_job_control(shell):
     shell.expect("echo code $?\n", "code 130")
 
 
+@pytest.mark.slow
 def test_background_job_stops_for_input_and_can_be_killed(shell):
     """It does not take the terminal from the shell."""
     shell.expect(f"{RUN} {ECHO} &\n", "Stopped")
@@ -93,6 +95,7 @@ def test_resize_and_suspend_reach_the_job(shell, suffix):
     shell.expect("\x1a", "Stopped", PROMPT)
 
 
+@pytest.mark.slow
 def test_pager_keeps_the_keyboard(shell):
     """A later command of the pipeline reads the terminal while the job runs."""
     job = "sh -c 'echo; exec sleep 300'"
@@ -110,6 +113,7 @@ def test_job_in_a_pipeline_gets_the_keyboard_when_it_reads(shell, wrapper):
     shell.expect("\x04", PROMPT)
 
 
+@pytest.mark.slow
 def test_script_gets_the_terminal_back(shell):
     """Ctrl-Z, which does not reach the script, does not hang the terminal either."""
     script = f"{RUN} {ECHO}; echo after; read line; echo script $line"

@@ -55,6 +55,7 @@ def read(folder):
     return {str(file.relative_to(folder)): file.read_bytes() for file in files}
 
 
+@pytest.mark.slow
 def test_round_trip(client):
     """A dry run and a repeated pass write nothing and do not reload."""
     files = {"a": b"\xff\r\n", "d/é x": b"2", "d/.empty": b""}
@@ -75,6 +76,7 @@ def test_round_trip(client):
     assert (read("out")["a"], Path("out/a").stat().st_mode & 0o777) == (b"new", 0o750)
 
 
+@pytest.mark.slow
 def test_deletion_needs_the_flag(client):
     """Ephemeral and reserved znodes stay, and a missing PATH does not empty DIR."""
     write("in", {"a": b"1", "d/b": b"2"})
@@ -156,6 +158,7 @@ def test_continuous_mirror_survives_an_outage(client, coord_cluster):
     assert read("out") == read("in")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("perms", [ALL, ALL & ~ADMIN])
 def test_push_inherits_the_acl(client, coord_cluster, perms):
     """Without ADMIN the password hashes are hidden, and the server makes the copy."""

@@ -158,6 +158,7 @@ def test_q_quits_and_restores_the_terminal(coord_cluster):
         os.close(theirs)
 
 
+@pytest.mark.slow
 def test_top_ends_normally_when_its_reader_leaves(coord_cluster):
     """`coord top | head -1` exited with 1, which fails a script that uses pipefail."""
     command = [sys.executable, "-m", "coord", "top", "--interval", "200ms"]

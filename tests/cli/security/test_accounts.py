@@ -41,6 +41,7 @@ def ready(hosts, **options):
     asyncio.run(wait())
 
 
+@pytest.mark.slow
 def test_listings_show_the_way_to_a_grant(coord_cluster):
     """Without the values of ancestors. Only a znode that its ACL hides is an error."""
     host = next(iter(coord_cluster.servers.values()))
@@ -94,6 +95,7 @@ async def test_a_client_reports_that_its_token_was_revoked(coord_cluster, caplog
     assert token not in caplog.text
 
 
+@pytest.mark.slow
 def test_an_operator_sets_up_and_revokes_a_user(coord_cluster):
     """The token is used on another server than the one that issued it."""
     first, second, _ = coord_cluster.servers.values()
@@ -126,6 +128,7 @@ def test_an_operator_sets_up_and_revokes_a_user(coord_cluster):
     assert run("user", "list", "--json", **admin).stdout == ""
 
 
+@pytest.mark.slow
 async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
     """They conflict and are retried. The listing needs more than one page."""
     first, second, _ = coord_cluster.servers.values()

@@ -126,6 +126,7 @@ async def test_the_old_ca_is_useless_afterwards(operator):
     assert operator.cas("bob")[1:] == [added]
 
 
+@pytest.mark.slow
 def test_a_repeated_or_misplaced_step_changes_nothing(operator):
     """The refusal names the step that is due."""
     for step, due in zip(STEPS, (*STEPS[1:], "start"), strict=True):

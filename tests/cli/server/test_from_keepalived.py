@@ -181,6 +181,7 @@ def test_a_virtual_server_becomes_instances_and_a_template(run):
     assert len(_load(result)) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "key", "value"),
     [

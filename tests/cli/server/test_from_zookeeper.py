@@ -325,6 +325,7 @@ async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
         cluster.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["", "clientPortAddress=0.0.0.0"])
 @pytest.mark.parametrize(("is_dual_stack", "host"), [(True, "[::]"), (False, "0.0.0.0")])
 def test_a_wildcard_keeps_ipv6_or_says_why_not(monkeypatch, line, is_dual_stack, host):

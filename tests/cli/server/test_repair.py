@@ -130,6 +130,7 @@ def test_a_peer_that_is_behind_is_no_majority(directory, monkeypatch, is_caught_
     assert (directory / LOG / DATA_FILE).exists() is not is_caught_up
 
 
+@pytest.mark.slow
 def test_a_damaged_tree_needs_nobody(directory: Path) -> None:
     """It is moved away, and comes back from the log."""
     (directory / "tree-1" / DATA_FILE).write_bytes(b"no pages" * 2_000)

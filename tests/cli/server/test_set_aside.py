@@ -119,12 +119,14 @@ def test_each_restore_in_place_takes_the_newest_data(data):
     assert (data / "revoked.pem").read_text() == "lists\n"
 
 
+@pytest.mark.slow
 def test_a_snapshot_inside_the_directory_is_a_source(data):
     (snapshot,) = data.glob("snapshots/*.snapshot")
     coord("restore", snapshot, "--dir", data, "--replace")
     assert znodes(data)
 
 
+@pytest.mark.slow
 def test_a_directory_with_only_former_data_counts_as_empty(data, tmp_path):
     backup = shutil.copy(next(data.glob("snapshots/*.snapshot")), tmp_path)
     (data / "audit.log").unlink()
@@ -133,6 +135,7 @@ def test_a_directory_with_only_former_data_counts_as_empty(data, tmp_path):
     assert znodes(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restore", [False, True])
 def test_the_next_command_removes_what_a_killed_restore_was_building(data, tmp_path, is_restore):
     new = tmp_path / "new"
@@ -150,6 +153,7 @@ def test_a_repeated_restore_still_waits_for_the_cluster_that_had_clients(data):
     assert (former.cluster, former.session_wait_ms) == (CLUSTER.hex(), 90_000)
 
 
+@pytest.mark.slow
 def test_a_failed_restore_leaves_the_data_in_use(data, tmp_path):
     before = znodes(data)
     (tmp_path / "bad").write_bytes(b"no backup")
@@ -193,6 +197,7 @@ def test_a_mistyped_directory_is_not_reported_as_ready_to_join(tmp_path):
     assert "holds no data" in coord(*set_aside(tmp_path / "volume")).output
 
 
+@pytest.mark.slow
 def test_a_copy_without_its_lock_and_log_can_be_repaired(data):
     (data / "lock").unlink()
     shutil.rmtree(data / "log")
@@ -207,6 +212,7 @@ def test_a_source_with_newer_data_moved_into_it_is_refused(data, tmp_path):
     assert str(old / "data") in coord("restore", old, "--dir", data, code=74).output
 
 
+@pytest.mark.slow
 def test_a_source_may_contain_another_data_directory(data, tmp_path):
     """On a volume, older data can only be kept in a subdirectory."""
     shutil.move(shutil.copytree(data, tmp_path / "old"), data)

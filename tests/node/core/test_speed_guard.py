@@ -68,6 +68,7 @@ def test_followers_limit_their_wait_only_for_a_leader_of_an_older_release(is_old
     assert trickle.has_successor == is_older
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_connected", [True, False])
 def test_a_follower_limits_its_wait_while_another_voter_runs_an_older_release(is_connected):
     """The leader cannot measure that voter, so it never finds that the others would do better. If
@@ -97,6 +98,7 @@ def test_the_wait_for_an_older_leader_begins_again_with_each_message():
     assert follower.node.raft.leader == leader.id
 
 
+@pytest.mark.slow
 def test_a_slow_follower_stays_named_through_one_good_measurement_but_not_for_ever():
     trio = Trio()
     leader, slow = trio.leader, trio.follower

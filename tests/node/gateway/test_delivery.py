@@ -99,6 +99,7 @@ def test_many_changes_of_one_revision_are_matched_and_sent_in_slices(monkeypatch
     assert [(it.part, it.complete) for it in pushes] == [(0, False), (1, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("tiny_slices")
 @pytest.mark.parametrize("seed", range(8))
 def test_order_holds_whenever_a_request_arrives(seed):

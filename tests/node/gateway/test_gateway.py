@@ -530,6 +530,7 @@ def test_bytes_in_flight_are_bounded(single: Single, monkeypatch: pytest.MonkeyP
     assert single.node.gateway.window.bytes_in_flight == 0
 
 
+@pytest.mark.slow
 def test_a_thousand_resumed_streams_at_once(single: Single) -> None:
     """One that has caught up lets the next be served, without any depth of calls."""
     client = single.client()

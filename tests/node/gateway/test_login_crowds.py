@@ -37,6 +37,7 @@ def reviewed(world, monkeypatch):
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("password", "code"), [(ANN, 0), (b"ann:outdated", FAILED)])
 def test_logins_that_wait_for_one_hash_end_in_slices(world, password, code):
     """A restarted server answered all of them in the step that ended the hash."""

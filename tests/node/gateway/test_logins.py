@@ -32,6 +32,7 @@ def attempt(world, credential, address="203.0.113.1:1"):
     return Peer(world.single, address).call(auth(credential)).code
 
 
+@pytest.mark.slow
 def test_scrypt_accepts_only_the_password():
     """With the real parameters."""
     stored = passwords.hash_password(b"right", bytes(16))

@@ -61,6 +61,7 @@ def in_slices(codec, data, measure):
     return [(*it[:1], str(it[1]) if isinstance(it[1], Exception) else it[1:]) for it in items], most
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "write",
     [
@@ -425,6 +426,7 @@ def test_a_long_acl_is_not_resolved_in_one_step_when_its_client_hangs_up(monkeyp
     assert [single.store.reader().stat(path) for path in ("/a", "/after")] == [None, None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("entries", [60, 2_001])
 def test_the_expansion_of_auth_stops_at_the_size_of_a_write(monkeypatch, entries):
     """Thirty ACLs of 2,001 entries for 32 identities took 325 MB before they were refused."""

@@ -107,6 +107,7 @@ def test_a_replayed_session_end_is_checked_in_steps(single, calls):
     assert len(checked) == len(paths)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "decoded_count"), [(LOOK_MAX, LOOK_MAX), (LOOK_MAX + 1, 0)])
 def test_the_web_ui_does_not_decode_more_changes_than_it_shows(single, calls, count, decoded_count):
     """Pages reload after such an entry."""
@@ -130,6 +131,7 @@ def test_a_report_with_a_long_acl_is_encoded_in_steps(wrap):
     assert NativeCodec.reply(1, 2, (packed, 3)) == NativeCodec.reply(1, 2, (field, 3))
 
 
+@pytest.mark.slow
 def test_an_evicted_acl_is_freed_in_steps():
     """Each entry is three objects."""
     count = 4 * acls._FREED_AT_ONCE

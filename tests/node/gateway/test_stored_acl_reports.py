@@ -43,6 +43,7 @@ def test_a_quota_check(world, root, code):
     assert ask(world, create(f"/zookeeper/quota{root}/zookeeper_limits", b"count=99")).code == code
 
 
+@pytest.mark.slow
 def test_a_session_report(world):
     """A name needs READ on its parent."""
     owned = [f"{path}/owned" for path in PATHS]
@@ -83,6 +84,7 @@ def test_a_page_of_history(world, monkeypatch):
     assert following == revisions[1]
 
 
+@pytest.mark.slow
 def test_the_history_of_a_subtree(world):
     """Every page makes progress."""
     until = world.single.node.reader.last_revision(PATHS[-1])

@@ -134,6 +134,7 @@ def test_the_messages_of_one_batch_load_few_acls(monkeypatch):
     assert peer.call(rq.Delete("/29", 7)).body[0] == "/29 has version 0, not 7"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [rq.Delete(PATHS[0], -1), create(PATHS[0])])
 def test_failed_writes_that_read_long_records_end_their_batch(world, write):
     """Each reads and verifies the whole record."""
@@ -187,6 +188,7 @@ def test_a_recursive_listing(world):
     assert listed == ["/d", *(path + below for path in PATHS for below in ("", "/child"))]
 
 
+@pytest.mark.slow
 def test_a_listing_of_nested_long_acls(world):
     """Every page begins at the root, and the ancestors' ACLs would evict each other."""
     nested = ["/n" * depth for depth in range(1, 11)]
@@ -219,6 +221,7 @@ def test_an_inherited_acl(world):
     assert reader.packed_acl(path) == reader.packed_acl(PATHS[0])
 
 
+@pytest.mark.slow
 def test_single_writes_are_applied_once_and_in_order(world):
     """Each is abandoned at its check and repeated."""
     writes = [it for path in PATHS for it in (put("/d", b""), put(path, b"x"))]
@@ -244,6 +247,7 @@ def test_a_multi_stays_atomic(world, last, code):
     assert {world.zoo.ok(zk.exists(it)).stat()["version"] for it in PATHS} == {0 if code else 1}
 
 
+@pytest.mark.slow
 def test_live_events(world):
     """A data event needs the znode's ACL, and a children event the parent's."""
     for path in PATHS:

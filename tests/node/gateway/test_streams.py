@@ -95,6 +95,7 @@ def told(peer: Peer) -> list[StreamPush]:
     return [message for message in peer.link.received if isinstance(message, StreamPush)]
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
 def test_what_many_streams_have_missed_is_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slice in each turn of the loop, however many clients come back at once: reading it for each

@@ -144,6 +144,7 @@ def test_a_shared_listing_shows_each_client_what_it_may_read():
     assert listed(owner)["/d/00001"] == b"new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_changing_directory_is_read_once_in_slices(seed, scanned, monkeypatch):
     """Reading used to start over after each change, and then read everything in one step."""
@@ -292,6 +293,7 @@ def test_a_batch_of_transactions_is_applied_in_parts(monkeypatch):
     assert [peer.reply(xid).code for xid in xids] == [0] * 9
 
 
+@pytest.mark.slow
 def test_session_ends_are_published_and_replayed_in_slices(monkeypatch):
     """One short command can delete thousands of znodes at one revision."""
     single = Single(step_ms=ONE_STEP)

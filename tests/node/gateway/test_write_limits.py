@@ -60,6 +60,7 @@ def test_long_names_are_listed_while_the_directory_changes():
     assert native.call(rq.Get(f"/d/{STEM}7-new", False, 1)).body[0] == b"new"
 
 
+@pytest.mark.slow
 def test_a_page_of_long_names_fits_the_frame_of_a_released_client():
     """Release 0.1.0 asks for 10,000 names at once and accepts 8 MiB."""
     single = Single(feature_level=2)
@@ -146,6 +147,7 @@ def test_each_refusal_is_counted_and_the_first_is_logged(caplog):
     assert all("limits." in record.why for record in caplog.records)
 
 
+@pytest.mark.slow
 def test_fixed_limits_are_counted_too():
     """A malformed ACL has the same error code as a long one, but is not counted."""
     single = Single(feature_level=2)

@@ -327,6 +327,7 @@ def test_a_client_with_too_many_open_requests_is_not_read(single: Single) -> Non
     assert len(peer.replies()) == CONNECTION_REQUESTS_MAX + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "request_", [count("/"), set_watches(0), WHO_AM_I, multi_read(get("/")), exists("/")]
 )

@@ -246,6 +246,7 @@ ARMED: Final = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("armed", ARMED)
 @pytest.mark.parametrize(
     "asked", [CHILD_KIND, DATA_KIND, ANY_KIND, PERSISTENT_KIND, RECURSIVE_KIND]

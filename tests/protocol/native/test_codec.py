@@ -340,6 +340,7 @@ def test_error_replies() -> None:
     assert error.results == (0, -103, -2)
 
 
+@pytest.mark.slow
 def test_a_reply_too_large_to_read_is_a_refusal() -> None:
     """What a client would have to close the connection for is refused instead."""
     (largest,) = received(NativeCodec.reply(1, 9, (bytes(REPLY_FRAME_BYTES_MAX - 10),)))

@@ -29,6 +29,7 @@ def decoded(payload, *, in_slices):
     return [(x, repr(it) if isinstance(it, CoordError) else it, *rest) for x, it, *rest in items]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fields",
     [

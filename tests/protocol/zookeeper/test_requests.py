@@ -92,6 +92,7 @@ def test_round_trip(request: Any) -> None:
         assert type(found) is type(request)
 
 
+@pytest.mark.slow
 @given(requests)
 def test_the_short_way_is_the_long_way(request: Any) -> None:
     """What is decoded in place is what the tables decode."""
@@ -325,6 +326,7 @@ MANY_ENTRIES = [(31, "ip", f"::{number}") for number in range(9_000)]
 MANY_PATHS = i32(5_000) + b"".join(text(f"/{number}") for number in range(5_000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", [0, 6])
 @pytest.mark.parametrize(
     ("operation", "record"),

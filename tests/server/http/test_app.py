@@ -89,6 +89,7 @@ async def test_a_foreign_name_is_refused(house: House, host: str) -> None:
         assert answer.status == 421
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "host",
     [
@@ -181,6 +182,7 @@ async def test_a_large_request_is_refused(house: House) -> None:
         assert (await answer.json(content_type="application/problem+json"))["status"] == 400
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

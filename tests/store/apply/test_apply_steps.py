@@ -189,6 +189,7 @@ def test_whoever_needs_all_of_it_flushed_does_not_wait(log: Log) -> None:
     assert StateMachine(WriteBehind(log.engine)).applied_index == log.machine.applied_index
 
 
+@pytest.mark.slow
 def test_a_flush_that_is_aborted_changes_nothing(log: Log) -> None:
     """The driver may drop it half-way too."""
     log.apply_all(*creating(2_000))
@@ -421,6 +422,7 @@ def test_a_tree_belongs_to_one_cluster(log: Log) -> None:
         log.machine.adopt_cluster(b"d", 1)
 
 
+@pytest.mark.slow
 def test_a_flush_during_the_end_of_a_session_does_not_fail_it(log):
     """A flush replaces the read transaction, so no cursor may stay open across a pause."""
     session = log.open_session()

@@ -45,6 +45,7 @@ def test_a_stat_carries_the_whole_counter(created, children):
         assert (cversion - (2 * created - children)) % 2**32 == 0
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from((2**30, 2**31, 2**32 - 1)),
     st.integers(1, 6),

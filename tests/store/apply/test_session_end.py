@@ -11,6 +11,8 @@ from coord.model.znode import CreateMode
 from coord.store.engine.memory_kv import MemoryEnvironment
 from tests.support.store.tree_fixtures import Log, check_structure, contents
 
+pytestmark = pytest.mark.slow
+
 STATS = f"{QUOTA}/a/zookeeper_stats"
 PARENTS = ("", "/a", "/a/5-nested", "/container", "/ttl", STATS)
 PATHS = sorted(f"{parent}/{number}" for parent in PARENTS for number in range(110))

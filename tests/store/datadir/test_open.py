@@ -337,6 +337,7 @@ def test_two_processes_cannot_open_one_directory(tmp_path: Path) -> None:
     open_directory(tmp_path / "data").close(clean=True)
 
 
+@pytest.mark.slow
 def test_a_log_may_outgrow_the_map_of_the_tree(tmp_path: Path) -> None:
     """It keeps every write since the last snapshots, also where they all change one node."""
     small = {"map_bytes": 16 << 20}

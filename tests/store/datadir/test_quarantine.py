@@ -123,6 +123,7 @@ def test_nothing_to_rebuild_from_loses_the_directory(machine: DirectoryMachine) 
     assert "no snapshot covers the entries before the log, which starts at 60" in found.lost_because
 
 
+@pytest.mark.slow
 def test_a_suspect_tree_is_not_damage(machine: DirectoryMachine) -> None:
     """The next start builds it anew by itself."""
     CorruptionMarker(machine.directory).note("it was ended")

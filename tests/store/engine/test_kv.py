@@ -358,6 +358,7 @@ def test_lmdb_a_file_that_outgrew_its_only_writer_is_damaged(tmp_path: Path) -> 
     env.close()
 
 
+@pytest.mark.slow
 def test_lmdb_a_reader_that_was_killed_pins_nothing(tmp_path: Path) -> None:
     """Whoever checks the file in use may be ended by anybody: its pages are used again."""
     offset = tmp_path / "env"
@@ -494,9 +495,9 @@ class MemoryMachine(KvMachine):
     factory = staticmethod(make_memory)
 
 
-TestLmdbAgainstDict = LmdbMachine.TestCase
+TestLmdbAgainstDict = pytest.mark.slow(LmdbMachine.TestCase)
 TestLmdbAgainstDict.settings = settings(max_examples=30, stateful_step_count=30)
-TestRedoAgainstDict = RedoMachine.TestCase
+TestRedoAgainstDict = pytest.mark.slow(RedoMachine.TestCase)
 TestRedoAgainstDict.settings = settings(max_examples=30, stateful_step_count=30)
 TestMemoryAgainstDict = pytest.mark.slow(MemoryMachine.TestCase)
 TestMemoryAgainstDict.settings = settings(max_examples=60, stateful_step_count=40)

@@ -549,9 +549,9 @@ class MemoryLogMachine(LogMachine):
     factory = staticmethod(lambda _: memory_log_env())
 
 
-TestLmdbLogAgainstModel = LmdbLogMachine.TestCase
+TestLmdbLogAgainstModel = pytest.mark.slow(LmdbLogMachine.TestCase)
 TestLmdbLogAgainstModel.settings = settings(max_examples=20, stateful_step_count=25)
-TestRedoLogAgainstModel = RedoLogMachine.TestCase
+TestRedoLogAgainstModel = pytest.mark.slow(RedoLogMachine.TestCase)
 TestRedoLogAgainstModel.settings = settings(max_examples=20, stateful_step_count=25)
 TestMemoryLogAgainstModel = pytest.mark.slow(MemoryLogMachine.TestCase)
 TestMemoryLogAgainstModel.settings = settings(max_examples=100, stateful_step_count=30)

@@ -246,6 +246,7 @@ def test_many_medium_commits_are_checkpointed_a_mib_at_a_time(tmp_path: Path) ->
     env.close()
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
 def test_large_commits_do_not_fill_the_page_cache(tmp_path, monkeypatch) -> None:
     """Small ones stay there, for followers that have fallen behind."""

@@ -463,6 +463,7 @@ def test_the_file_describes_itself(tmp_path: Path) -> None:
     file.close()
 
 
+@pytest.mark.slow
 def test_the_child_accepts_a_good_file_and_reports_it(tmp_path: Path) -> None:
     """The check runs as a program of its own and prints what it found as JSON."""
     path, meta = snapshot_of(tmp_path)

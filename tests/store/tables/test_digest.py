@@ -126,6 +126,7 @@ def test_fast_logs_are_sampled_less_often() -> None:
     assert sampled == [[1, 4, 7, 8, 11], [1, 4, 6, 8, 11]]
 
 
+@pytest.mark.slow
 @pytest.mark.uncompiled
 def test_the_last_samples_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     """64 of them, in the table too."""

@@ -92,6 +92,7 @@ def test_deleted_znodes_do_not_pile_up_in_front_of_a_listing(monkeypatch):
     assert log.machine.must_flush
 
 
+@pytest.mark.slow
 def test_a_light_load_is_flushed_rarely_and_once_more_when_it_stops():
     """The size that the quota counts does not wait for a flush."""
     single = Single()

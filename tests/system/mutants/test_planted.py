@@ -88,6 +88,7 @@ def test_every_kind_of_run_can_be_drawn(focus: str) -> None:
 # --- noticing -----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_crash_of_the_mutant_is_no_catch(monkeypatch: pytest.MonkeyPatch) -> None:
     """A mutant that only raises is missed, and the report says how it ended."""
     crash = one(

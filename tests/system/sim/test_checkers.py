@@ -163,6 +163,7 @@ def _random_calls(stream: random.Random) -> list[Call]:
     return [call for call in calls if call.write is not None or call.complete_us != FOREVER]
 
 
+@pytest.mark.slow
 def test_the_search_agrees_with_brute_force() -> None:
     """``is_linearizable`` agrees with trying every order, on 3,000 random histories of up to 5
     calls."""

@@ -20,6 +20,7 @@ def _cluster(nodes: int, core: int) -> Cluster:
     return cluster
 
 
+@pytest.mark.slow
 def test_a_bare_majority_will_do() -> None:
     """If no server has lost data, ``choose_core`` picks a bare majority to heal first. The seed
     ``Plan.core`` decides which servers are in it."""
@@ -33,6 +34,7 @@ def test_a_bare_majority_will_do() -> None:
     assert len(cores) > 1
 
 
+@pytest.mark.slow
 def test_a_lost_disk_does_not_count() -> None:
     """If one of three servers has its disk wiped, the core includes both other servers."""
     for number in range(6):

@@ -102,6 +102,7 @@ def test_what_few_runs_have_changes_nothing_else() -> None:
         assert {fault.kind for fault in left} <= {*MORE_FAULTS, "isolate", "one-way", "add"}
 
 
+@pytest.mark.slow
 def test_most_plans_test_the_current_level() -> None:
     """Most plans start at the current feature level, run that level's workloads, and lower the
     thresholds above which a request counts as large. Most have an observer. Some start at level

@@ -81,6 +81,7 @@ def test_clusters_hold(seed: int) -> None:
     assert result.acknowledged >= ACKNOWLEDGED_MIN
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # If selected alone, this test runs the seeds itself.
 @COUNTED
 @pytest.mark.parametrize(
@@ -126,6 +127,7 @@ def test_each_fault_is_in_a_fifth_of_the_seeds() -> None:
         assert struck >= len(SEEDS) // 5, kind
 
 
+@pytest.mark.slow
 def test_the_seeds_that_ci_runs_have_every_kind_of_fault():
     def kinds(seeds):
         return {fault.kind for seed in seeds for fault in draw(seed).faults}

@@ -25,6 +25,8 @@ from tests.system.sim.history import Outcome
 from tests.system.sim.plan import Plan
 from tests.system.sim.tuned import in_force
 
+pytestmark = pytest.mark.slow
+
 USUAL_US: Final = 2 * US_PER_S
 SUCCEEDED_WITHIN_US: Final = 3 * US_PER_S
 """The time allowed to replace a stuck leader: 2 s until it steps down, plus an election."""
@@ -40,7 +42,6 @@ def _is_succeeded(cluster: Cluster, term: int) -> bool:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", sampled(range(6), range(2)))
 def test_a_leader_whose_disk_is_stuck_is_succeeded_within_three_seconds(seed: int) -> None:
     """Within three seconds of the leader's disk hanging, a new leader acknowledges a write."""

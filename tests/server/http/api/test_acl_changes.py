@@ -22,6 +22,7 @@ NOBODY = entry("sasl", "nobody")
 NETWORKS = [entry("ip", f"10.0.{number}.0/24") for number in range(200)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("acl", "lost"),
     [
@@ -65,6 +66,7 @@ async def test_roles_count_in_a_dry_run(api):
     assert "use sasl" in (await api.refused("PUT", "/v1/acl/a", useless)).json["detail"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "wanted", "code"),
     [

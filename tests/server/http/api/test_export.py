@@ -147,6 +147,7 @@ async def test_a_bad_request_is_explained(api, file, query, detail):
     assert (refused.status, refused.json["detail"][: len(detail)]) == (400, detail)
 
 
+@pytest.mark.slow
 async def test_an_export_may_exceed_other_bodies_up_to_its_own_limit(api, monkeypatch):
     file = file_of(**{name: {"value": name * 900_000} for name in "abc"})
     assert len(file) > BODY_BYTES_MAX

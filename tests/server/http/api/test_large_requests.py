@@ -109,6 +109,7 @@ async def test_a_long_acl_is_converted_in_turns(api, monkeypatch):
     assert refused.json["code"] == "invalid-acl"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("api", [{"feature_level": 2}], indirect=True)
 async def test_a_long_acl_is_decoded_while_its_response_is_encoded(api, monkeypatch):
     """Neither the reply's entries nor their JSON forms exist all at once."""
@@ -433,6 +434,7 @@ async def test_a_past_listing_ignores_changes_between_its_steps(api, monkeypatch
     assert (await api.get(f"/v1/nodes{paths[-1]}"))["stat"]["version"] > 0
 
 
+@pytest.mark.slow
 async def test_a_page_of_history_searches_few_large_transactions(api):
     """A thousand of them blocked the event loop for seconds. Later pages have the rest."""
     peer, paths, first = _directory(api, 1_000)

@@ -113,6 +113,7 @@ async def test_history_says_who_when_and_from_where(api: Api) -> None:
     assert (await api.refused("GET", "/v1/history/never")).status == 404
 
 
+@pytest.mark.slow
 async def test_history_without_values_has_full_pages(api):
     """Large values shorten a page only if they are sent."""
     await fill(api, "h")

@@ -196,6 +196,7 @@ async def test_acls_decide(api: Api) -> None:
     assert (await api.get("/v1/acl/own"))["acl"][0]["id"] == "ann:x"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [

@@ -547,6 +547,7 @@ async def test_the_owner_receives_every_marker(scene):
     assert scene.found().keys() == MARKERS.keys()
 
 
+@pytest.mark.slow
 async def test_listings_do_not_enter_a_protected_directory(scene, tmp_path):
     """The names of its children stay hidden even if these have the open ACL."""
     base_path = f"/top/vault/{NAME}-open"

@@ -147,6 +147,7 @@ async def test_users_without_admin_exclude_each_other(root, user, via):
     await hand_over(root, "/a", ann, await user("bob", via))
 
 
+@pytest.mark.slow
 async def test_existing_recipes_under_a_read_only_parent(root, user):
     """Only creating a recipe needs a permission on the parent."""
     for path in ("/locks/a", "/locks/g"):
@@ -214,6 +215,7 @@ async def test_a_holder_whose_contender_was_deleted_keeps_the_lock(root, user):
     await hand_over(root, "/a", first, await user())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["enqueue", "position", "grant"])
 async def test_a_foreign_contender_is_refused_and_nothing_remains(root, user, monkeypatch, step):
     """Also when it arrives between the last listing and the grant."""

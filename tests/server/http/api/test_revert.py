@@ -83,6 +83,7 @@ async def test_a_revert_is_previewed_applied_and_undone(api):
     assert values(api) == damaged
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "meanwhile",
     [
@@ -181,6 +182,7 @@ async def test_containers_that_the_server_deletes_do_not_end_a_series_of_deletes
     assert (await previewed(api, plan["before_deletes"]))[0]["counts"] == {"create": 4}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interruption", ["write", "consumer", "pause", "new session"])
 async def test_an_interrupted_recursive_delete_is_reported(api, interruption):
     """One step back includes all of it, and not what a queue's consumer deleted before."""
@@ -446,6 +448,7 @@ async def test_a_subtree_is_copied_with_its_acls_but_without_ephemeral_znodes(ap
     assert reader.stat("/new") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "meanwhile",
     [

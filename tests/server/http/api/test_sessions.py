@@ -42,6 +42,7 @@ async def test_a_lease_owns_what_it_makes_until_it_ends(api: Api) -> None:
     assert (late.status, late.json["code"]) == (410, "session-expired")
 
 
+@pytest.mark.slow
 async def test_a_lease_that_nobody_keeps_expires(api: Api) -> None:
     """The leader decides, by the same rules as for any session."""
     own = await api.lease(1_000)

@@ -57,6 +57,7 @@ def measure(api, monkeypatch):
     assert 0 < max(indexed.values()) < ENTRIES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_past", [False, True])
 async def test_children(api, peer, measure, is_past):
     """A past Stat needs the former ACL too."""
@@ -67,6 +68,7 @@ async def test_children(api, peer, measure, is_past):
     assert [it["name"] for it in found["children"] if it["stat"]] == NAMES
 
 
+@pytest.mark.slow
 async def test_search(api, peer, measure):
     """Each page checks all ancestors of its cursor, which here do not fit in the cache."""
     path = "/d/9"
@@ -78,6 +80,7 @@ async def test_search(api, peer, measure):
     assert [it["path"] for it in found["found"]] == [f"/d/{name}/child" for name in NAMES]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("peer")
 async def test_services(api, measure):
     """The denied member is left out."""
@@ -95,6 +98,7 @@ async def test_recursive_delete(api, measure):
     assert api.single.node.reader.stat("/d/9/child")
 
 
+@pytest.mark.slow
 async def test_history(api, peer, measure):
     """Every row has another ACL."""
     for name in NAMES:
@@ -103,6 +107,7 @@ async def test_history(api, peer, measure):
     assert len((await api.get("/v1/history/d"))["changes"]) == 11
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_joining", [False, True])
 async def test_the_feed_drops_a_decision_whose_acl_was_replaced(api, peer, measure, is_joining):
     """/d/0 is protected after its check, while later ACLs are loading."""

@@ -30,6 +30,7 @@ def bearer(token):
     return {"Authorization": f"Bearer {token}"}
 
 
+@pytest.mark.slow
 async def test_a_past_listing_outside_the_grants_names_the_roles(api, root):
     """The ACL is open, so it is not the reason."""
     revision = root.call(create("/later")).revision

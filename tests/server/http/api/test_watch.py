@@ -181,6 +181,7 @@ async def test_a_client_that_goes_is_forgotten(api: Api) -> None:
         await api.ask("PUT", "/v1/nodes/", {"value": "x"})
 
 
+@pytest.mark.slow
 async def test_a_client_that_reads_nothing_is_dropped(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,6 +81,7 @@ async def test_a_long_queue_is_counted_without_listing_it(api, client, monkeypat
     assert [it["path"] for it in (await api.get("/v1/queues"))["queues"]] == ["/q", "/z/items/q"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "step_bytes"), [(2, 1 << 20), (100, 15_000)])
 async def test_dead_letters_come_in_pages(api, client, monkeypatch, limit, step_bytes):
     """A page ends at the limit, or when its values are large."""
@@ -168,6 +169,7 @@ async def test_requeues_and_drains_cannot_be_numbered(api, client):
         assert (await client.children("/services/web"), await queue.size()) == (["a"], 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "../items", "100-now-0000000009.1.0000000000"])
 async def test_only_a_letter_can_be_requeued(api, client, name):
     """The name cannot lead to another znode."""

@@ -316,6 +316,7 @@ async def test_a_page_that_reads_slowly_starts_over(feed: Feed, client: Peer) ->
     feed.close()
 
 
+@pytest.mark.slow
 async def test_many_pages_are_told_less_often(feed: Feed) -> None:
     """But often enough to know that the node is there."""
     assert feed.tick_s == feeds.TICK_S
@@ -401,6 +402,7 @@ async def test_bad_directories_are_refused(house: House) -> None:
             assert (await answer.json())["code"] == "bad-arguments"
 
 
+@pytest.mark.slow
 async def test_pages_are_bounded(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     """One too many is told to come again."""
     monkeypatch.setattr("coord.server.http.ui.feed_stream.PAGES_MAX", 1)

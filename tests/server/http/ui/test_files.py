@@ -53,6 +53,7 @@ async def test_a_copy_that_still_holds_is_not_sent_again(house: House) -> None:
         assert answer.status == 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["", "js", "nothing.js", "..%2fdoors.py", "js/..%2f..%2f..%2fpage.py", "%00", "js/"]
 )
