@@ -94,7 +94,7 @@ INSTALL := $(BIN)/python -m pip install --quiet
 install_tools = ! $(BIN)/python -m pip config list | grep -qE '\.(index-url|no-index)=' \
 	&& { [ -x $(BIN)/uv ] || $(INSTALL) --only-binary uv uv; } \
 	&& $(BIN)/uv pip install --quiet --python $(BIN)/python --constraint constraints.txt \
-	  --build-constraint constraints.txt $(1) \
+	  --build-constraint constraints.txt --system-certs $(1) \
 	|| { echo "installing with pip" && $(INSTALL) --no-compile $(1); }
 
 .DEFAULT_GOAL := help
