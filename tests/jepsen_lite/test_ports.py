@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 from itertools import islice
+from pathlib import Path
 
-from jepsen_lite.clusters.ports import HOST, free_ports
+import pytest
+
+from jepsen_lite.clusters.ports import BLOCK, HOST, free_ports
+
+FIRST = 31_000
+"""No run of another test reserves these ports meanwhile."""
 
 
 def test_runs_at_the_same_time_have_ports_of_their_own() -> None:
     """Also before they bind them; and they give them back."""
-    one, other = free_ports(), free_ports()
+    one, other = free_ports(FIRST), free_ports(FIRST)
     first = set(islice(one, 20))
     second = set(islice(other, 20))
     assert not first & second
@@ -18,7 +25,26 @@ def test_runs_at_the_same_time_have_ports_of_their_own() -> None:
         with socket.create_server((HOST, port)):
             pass
     one.close()
-    again = free_ports()
+    again = free_ports(FIRST)
     assert next(again) in first
     for each in (other, again):
         each.close()
+
+
+@pytest.mark.parametrize(("refused_modes", "blocks"), [("a", [0, 1]), ("ar", [1, 2])])
+def test_the_lock_file_of_another_user_stops_no_run(tmp_path, monkeypatch, refused_modes, blocks):
+    """After root had run the tool, every other user got a PermissionError."""
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    with closing(free_ports(FIRST)) as earlier:
+        next(earlier)
+    (foreign,) = tmp_path.iterdir()
+    really_open = Path.open
+
+    def refusing(path, mode="r", *arguments, **options):
+        if path == foreign and mode in refused_modes:
+            raise PermissionError(path)
+        return really_open(path, mode, *arguments, **options)
+
+    monkeypatch.setattr(Path, "open", refusing)
+    with closing(free_ports(FIRST)) as one, closing(free_ports(FIRST)) as other:
+        assert [(next(run) - FIRST) // BLOCK for run in (one, other)] == blocks

@@ -8,7 +8,7 @@ import socket
 import tempfile
 from collections.abc import Generator
 from pathlib import Path
-from typing import Final
+from typing import Final, TextIO
 
 HOST: Final = "127.0.0.1"
 FIRST: Final = 23_000
@@ -23,16 +23,24 @@ def free_ports(first: int = FIRST) -> Generator[int, None, None]:
     closed or moves to the next. Raises OSError when no port is left."""
     for base in range(first, first + COUNT, BLOCK):
         path = Path(tempfile.gettempdir()) / f"jepsen-lite-ports-{base // BLOCK}"
-        with path.open("a") as lock:
+        with contextlib.ExitStack() as stack:
             try:
+                lock = stack.enter_context(_open_lock(path))
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except OSError:
+            except (BlockingIOError, PermissionError):
                 continue
             yield from filter(_is_free, range(base, base + BLOCK))
     raise OSError(
         f"no free port on {HOST} from {first} to {first + COUNT - 1}; wait for other runs to end,"
         " or choose another range with --first-port"
     )
+
+
+def _open_lock(path: Path) -> TextIO:
+    try:
+        return path.open("a")
+    except PermissionError:
+        return path.open()  # Another user's run created it. Read access is enough for flock.
 
 
 def _is_free(port: int) -> bool:
