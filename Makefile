@@ -148,7 +148,8 @@ $(VENV)/.has-test: $(MADE) pyproject.toml constraints.txt
 # These build from source; without the Kerberos headers, their tests are skipped. kazoo uses the second.
 KERBEROS := $(if $(shell command -v krb5-config),$(VENV)/.has-kerberos)
 $(VENV)/.has-kerberos: $(VENV)/.has-test
-	@$(call install_tools,gssapi kerberos) && touch $@ \
+	@echo "compiling the Kerberos packages for the tests"
+	@export CFLAGS="$$CFLAGS -O0 -g0"; $(call install_tools,gssapi kerberos) && touch $@ \
 	  || echo "the Kerberos tests will be skipped" >&2
 
 # Node's ZooKeeper client goes beside the Python packages: nothing of it enters the tree.
@@ -170,7 +171,8 @@ PYTEST = $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup --no-loadscop
 	$(if $(SLOWEST),--durations $(SLOWEST))
 ALL_TOOLS := $(VENV)/.has-test $(KERBEROS) $(if $(shell command -v npm),node-client)
 
-# Many of these tests wait for server processes, so two cores can serve more workers.
+# Many of these tests wait for sockets or processes, so two cores can serve more workers.
+fast-test: WORKERS = 3
 test-long test-exhaustive: WORKERS = 4
 
 fast-test: $(VENV)/.has-test-base
