@@ -97,6 +97,10 @@ def test_a_misspelled_tier_is_refused(run):
     assert "choose from quick, smoke, slow, exhaustive" in done.stderr
 
 
+def test_a_misspelled_path_is_named_also_with_workers(run):
+    assert "not found: test_mxied.py" in run("-p", "xdist.plugin", "-n1", "test_mxied.py").stderr
+
+
 def test_a_long_quick_test_is_named_but_passes(run):
     done = run()
 

@@ -48,6 +48,13 @@ def pytest_addoption(parser):
     )
 
 
+def pytest_configure(config):
+    """With pytest-xdist, a misspelled path would look like a tier without tests."""
+    for argument in () if config.getoption("pyargs") else config.getoption("file_or_dir"):
+        if not (config.invocation_params.dir / argument.partition("::")[0]).exists():
+            raise pytest.UsageError(f"file or directory not found: {argument}")
+
+
 def pytest_ignore_collect(collection_path, config):
     """Do not import a file that is slow as a whole, unless one of its tests may be selected.
 
