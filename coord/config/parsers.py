@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from coord.model.acl import DIGEST_SIZES
 from coord.model.limits import KIB, MIB
 from coord.model.networks import is_network
 from coord.model.user_input import parse_duration_s, parse_size_bytes
@@ -15,7 +16,6 @@ from coord.model.user_input import parse_duration_s, parse_size_bytes
 _TRUE: Final = frozenset({"true", "yes", "on", "1"})
 _FALSE: Final = frozenset({"false", "no", "off", "0"})
 _SYNONYMS: Final = {"warn": "warning"}
-_DIGEST_BYTES: Final = (20, 32)
 
 Parser = Callable[[Any], Any]
 
@@ -193,7 +193,7 @@ def optional_digest(raw: Any) -> str:
         size = len(b64decode(digest, validate=True))
     except ValueError:
         size = 0
-    if not user or not colon or size not in _DIGEST_BYTES:
+    if not user or not colon or size not in DIGEST_SIZES:
         raise ValueError(
             "must be USER:DIGEST, where DIGEST is BASE64(SHA1(USER:PASSWORD)), 28 characters,"
             " or 44 with SHA-256 or SHA3-256"

@@ -47,6 +47,8 @@ USER: Final = "sasl"
 X509: Final = "x509"
 DIGEST_ALGORITHMS: Final = ("sha1", "sha256", "sha3-256")
 """The hashes that a ``digest`` id can use. The first is the default."""
+DIGEST_SIZES: Final = (20, 32)
+"""The sizes of those hashes, in bytes."""
 PERSONAL: Final = frozenset(("digest", USER, X509))
 """Schemes that say who a client is, rather than where it connects from."""
 # No ACL can contain the following schemes; see ``coord.model.accounts``.

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
+from coord.model.acl import DIGEST_SIZES
 from coord.model.acl_syntax import digest_complaint
 from coord.model.errors import BadArgumentsError
 from coord.model.steps import Steps
@@ -27,8 +28,6 @@ _TO_STORE_JSON: Final = (
     " Content-Type: application/octet-stream"
 )
 _TO_HASH: Final = 'use `coord acl digest`, or "id": "USER" with "password" in PUT /v1/acl/{path}'
-_HASH_BYTES: Final = (20, 32)
-"""The sizes that the choices of ``zookeeper.digest_algorithm`` give."""
 _DEFAULTS: Final = {"version": -1, "mode": "persistent", "encoding": "utf-8", "relation": "="}
 _WRAPPERS: Final = frozenset(
     {"options", "opts", "params", "query", "if", "condition", "conditions", "preconditions"}
@@ -245,7 +244,7 @@ class Inputs:
 
 def _is_unhashed(who: Any) -> bool:
     """A bare name either comes with a password to hash, or is refused by the gateway."""
-    return isinstance(who, str) and ":" in who and bool(digest_complaint(who, _HASH_BYTES))
+    return isinstance(who, str) and ":" in who and bool(digest_complaint(who, DIGEST_SIZES))
 
 
 def _denies(key: str, value: Any) -> bool:
