@@ -22,13 +22,13 @@ from coord.model.errors import ConfigError
 from coord.tls import certificates
 from coord.tls.acceptor import Acceptor, Contexts
 from coord.tls.authority import is_coord_ca
-from coord.tls.expiry import expiry_warnings
+from coord.tls.expiry import date_of, expiry_warnings
 from coord.tls.failures import HandshakeError, explain
 from coord.tls.files import TlsFiles, configure
 from coord.tls.peers import PeerTls
 from coord.tls.revoked import Revoked
 from coord.tls.stream import TlsStream
-from coord.tls.trust import Trust
+from coord.tls.trust import Trust, full_name
 
 if TYPE_CHECKING:
     from coord.config import Config
@@ -48,6 +48,19 @@ _VERIFY: Final = {
 log = logging.getLogger(__name__)
 
 
+class Validity(NamedTuple):
+    """When a certificate expires, and for how long it was issued."""
+
+    expires_ms: int
+    lifetime_ms: int
+
+    @classmethod
+    def of(cls, certificate: x509.Certificate) -> Validity:
+        """Read a certificate's dates."""
+        end_ms = int(certificate.not_valid_after_utc.timestamp() * 1_000)
+        return cls(end_ms, end_ms - int(certificate.not_valid_before_utc.timestamp() * 1_000))
+
+
 class Credentials(NamedTuple):
     """One checked version of the files. ``contexts`` is by listener; ``dial`` connects to peers."""
 
@@ -56,8 +69,8 @@ class Credentials(NamedTuple):
     dial: ssl.SSLContext
     subject: str
     host_names: list[str]
-    expires: datetime
-    ca_expires: datetime | None
+    validity: Validity
+    ca_validity: Validity | None
     chain: list[x509.Certificate]
     trusted: list[x509.Certificate]
     bundle: bytes
@@ -107,7 +120,7 @@ def load_credentials(config: Config) -> Credentials:
         dial,
         certificates.subject_of(own),
         certificates.host_names(own),
-        min(each.not_valid_after_utc for each in chain),
+        min(map(Validity.of, chain)),
         _ca_expiry(chain, trusted),
         chain,
         trusted,
@@ -125,11 +138,11 @@ def _ca_name(trust: Trust, chain: list[x509.Certificate]) -> str | None:
     return trust.names[root] if root else None
 
 
-def _ca_expiry(chain: list[x509.Certificate], trusted: list[x509.Certificate]) -> datetime | None:
+def _ca_expiry(chain: list[x509.Certificate], trusted: list[x509.Certificate]) -> Validity | None:
     """When the CA that signed the chain expires; an old CA left in the bundle is no concern."""
     issuers = {each.issuer for each in chain}
     signers = [each for each in trusted if each.subject in issuers] or trusted
-    return max((each.not_valid_after_utc for each in signers), default=None)
+    return max(map(Validity.of, signers), default=None)
 
 
 def _server_contexts(files: TlsFiles, client_auth: str) -> Contexts:
@@ -193,6 +206,8 @@ class ServerTls:
         """Whether open connections have yet to be compared with the trusted CAs."""
         self._left_abruptly: set[x509.Certificate] = set()
         """The server's earlier CAs that it stopped trusting while it still used them."""
+        self._dropped_cas: dict[str, list[x509.Certificate]] = {}
+        """The server's chains that new files cut off and still refuse, by the name of their CA."""
         self._reminded: tuple[list[str], float] = ([], 0)
         """The expiry warnings that were logged last, and when."""
         self._modes = {"peer": config.tls.peers, "client": config.tls.clients}
@@ -315,9 +330,11 @@ class ServerTls:
         changed = await asyncio.to_thread(self._load_if_changed)
         if changed is not None:
             self._check_direction(changed)
+            self._note_dropped_cas(changed)
             self._credentials = changed
             self._add_names()
-            log.info("reloaded the TLS certificates", extra={"expires": f"{changed.expires:%F}"})
+            expires = date_of(changed.validity.expires_ms)
+            log.info("reloaded the TLS certificates", extra={"expires": expires})
 
     def _check_direction(self, new: Credentials) -> None:
         """Refuse files from the directory of a CA that has been replaced. Raises ConfigError.
@@ -339,6 +356,18 @@ class ServerTls:
                 " files from the present CA's directory, or restart the server to use these"
             )
         self._left_abruptly.add(present.root)
+
+    def _note_dropped_cas(self, new: Credentials) -> None:
+        """OpenSSL does not reveal the issuer of a certificate that it refuses, so this record is
+        the only way to name the CA."""
+        present, admits = self._credentials, new.trust.admits
+        dropped = {name: chain for name, chain in self._dropped_cas.items() if not admits(chain)}
+        if present.root and present.trust.admits(present.chain) and not admits(present.chain):
+            name = full_name(present.root)
+            dropped[name] = present.chain
+            text = "the CA was replaced without an overlap, which cuts off its clients"
+            log.warning(text, extra={"ca": name})
+        self._dropped_cas = dropped
 
     async def _close_untrusted(self, before: Credentials) -> None:
         """Close the connections whose CA was missing both before and after this check.
@@ -383,12 +412,20 @@ class ServerTls:
     def status(self) -> dict[str, Any]:
         """The ``tls`` field of the server's status. Times are Unix milliseconds."""
         credentials, acceptors = self._credentials, self.acceptors
-        ca_expires = credentials.ca_expires
+        own, ca = credentials.validity, credentials.ca_validity
         return {
             "modes": dict(self._modes),
             "subject": credentials.subject,
-            "expires_ms": int(credentials.expires.timestamp() * 1_000),
-            "ca_expires_ms": int(ca_expires.timestamp() * 1_000) if ca_expires else None,
+            "expires_ms": own.expires_ms,
+            "lifetime_ms": own.lifetime_ms,
+            "ca_expires_ms": ca.expires_ms if ca else None,
+            "ca_lifetime_ms": ca.lifetime_ms if ca else None,
+            "dropped_cas": list(self._dropped_cas),
+            "meets_unknown_ca": any(
+                each.failures.is_recent("unknown_ca")
+                for name, each in acceptors.items()
+                if name != "peer"
+            ),
             "cas_digest": credentials.trust.digest,
             "coord_cas_digest": credentials.trust.coord_digest,
             "subjects_by_ca": self._subjects,

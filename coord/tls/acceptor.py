@@ -22,6 +22,7 @@ READ_AHEAD_BYTES: Final = 64 * 1_024
 """Beyond this, the socket is not read until the handshake's next step. A large upload that follows
 the handshake would otherwise exceed HANDSHAKE_BYTES_MAX while that step waits for its turn."""
 PENDING_MAX: Final = 256
+RECENT_S: Final = 300.0
 LOG_INTERVAL_S: Final = 10.0
 LOG_LINES_MAX: Final = 32
 """Within one interval, each address and cause is logged once, up to this many lines."""
@@ -50,6 +51,7 @@ class FailureLog:
 
     def __init__(self, listener: str) -> None:
         self.counts: Counter[str] = Counter()
+        self._latest_s: dict[str, float] = {}
         self._listener = listener
         self._logged: set[tuple[str, str]] = set()
         self._until_s = 0.0
@@ -57,13 +59,17 @@ class FailureLog:
     def add(self, host: str, error: HandshakeError) -> None:
         """Record a failure with the remote ``host``."""
         self.counts[error.cause] += 1
-        now_s = time.monotonic()
+        self._latest_s[error.cause] = now_s = time.monotonic()
         if now_s >= self._until_s:
             self._logged.clear()
             self._until_s = now_s + LOG_INTERVAL_S
         if (host, error.cause) not in self._logged and len(self._logged) < LOG_LINES_MAX:
             self._logged.add((host, error.cause))
             log.warning("%s", error, extra={"listener": self._listener, "address": host})
+
+    def is_recent(self, cause: str) -> bool:
+        """Whether a handshake has failed for ``cause`` within RECENT_S."""
+        return cause in self._latest_s and time.monotonic() - self._latest_s[cause] < RECENT_S
 
     def add_unexpected_tls(self, host: str) -> None:
         """Record a TLS handshake on a listener that has no TLS."""

@@ -2,12 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-WARNING_S: Final = 14 * 86_400
-"""As in the alert rules."""
+WARNING_MS: Final = 14 * 86_400_000
+WARNING_SHARE: Final = 1 / 4
+CRITICAL_MS: Final = 2 * 86_400_000
+CRITICAL_SHARE: Final = 1 / 10
+"""A level applies once both the time and the share of the lifetime that are left are below its
+limits, as in the alert rules. cert-manager renews a certificate when a third is left."""
+
+
+class Expiry(NamedTuple):
+    """A certificate or CA that expires soon or has expired."""
+
+    name: str
+    verb: str
+    at_ms: int
+    is_critical: bool
 
 
 def date_of(wall_ms: int) -> str:
@@ -15,17 +29,19 @@ def date_of(wall_ms: int) -> str:
     return f"{datetime.fromtimestamp(wall_ms / 1_000, UTC):%F}"
 
 
-def expiring(tls: Mapping[str, Any], now_ms: float) -> list[tuple[str, str, int]]:
-    """(name, verb, expiry time) of what expires soon or has expired, given the ``tls`` field of a
-    server's status."""
-    return [
-        (name, "expires" if at_ms > now_ms else "expired", at_ms)
-        for name, at_ms in (("certificate", tls["expires_ms"]), ("CA", tls["ca_expires_ms"]))
-        if at_ms is not None and at_ms - now_ms < WARNING_S * 1_000
-    ]
+def expiring(tls: Mapping[str, Any], now_ms: float) -> Iterator[Expiry]:
+    """What needs renewal, given the ``tls`` field of a server's status."""
+    for name, prefix in ("certificate", ""), ("CA", "ca_"):
+        if (at_ms := tls[f"{prefix}expires_ms"]) is None:
+            continue
+        # Up to 0.6.0, servers do not report the lifetime.
+        left_ms, lifetime_ms = at_ms - now_ms, tls.get(f"{prefix}lifetime_ms") or math.inf
+        if left_ms < min(WARNING_MS, lifetime_ms * WARNING_SHARE):
+            is_critical = left_ms < min(CRITICAL_MS, lifetime_ms * CRITICAL_SHARE)
+            yield Expiry(name, "expires" if left_ms > 0 else "expired", at_ms, is_critical)
 
 
 def expiry_warnings(tls: Mapping[str, Any], now_s: float) -> list[str]:
     """One sentence for each result of ``expiring``."""
     found = expiring(tls, now_s * 1_000)
-    return [f"its {name} {verb} on {date_of(at_ms)}" for name, verb, at_ms in found]
+    return [f"its {name} {verb} on {date_of(at_ms)}" for name, verb, at_ms, _ in found]

@@ -60,9 +60,12 @@ def read_file(path: Path) -> bytes:
     """The contents of a certificate or key file. Raises ConfigError."""
     try:
         with path.open("rb") as stream:
-            return stream.read(FILE_BYTES_MAX)
+            data = stream.read(FILE_BYTES_MAX)
+        if not data and path.is_fifo():
+            raise ConfigError(f"{path} is a pipe, but TLS files are read repeatedly; use a file")
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    return data
 
 
 def read_certificates(path: Path) -> str:

@@ -17,20 +17,26 @@ def _digest(keys: Iterable[tuple[str, str]]) -> str:
     return hashlib.sha256(ascii(sorted(set(keys))).encode()).hexdigest()[:16]
 
 
+def _name_and_key(ca: x509.Certificate) -> tuple[str, str]:
+    return ca.subject.rfc4514_string(), (chains.key_id(ca) or ca.fingerprint(SHA256())).hex()
+
+
+def full_name(ca: x509.Certificate) -> str:
+    """A name that tells a CA from a successor with the same subject."""
+    name, key = _name_and_key(ca)
+    return f"{name} (key {key[:8]})"
+
+
 class Trust:
     """The CAs of one version of ca.crt. An intermediate CA counts as part of the one above it."""
 
     def __init__(self, cas: Sequence[x509.Certificate]) -> None:
         self._roots = {ca: [ca, *chains.cas_above(ca, cas)][-1] for ca in cas}
-        keys = {
-            ca: (ca.subject.rfc4514_string(), (chains.key_id(ca) or ca.fingerprint(SHA256())).hex())
-            for ca in self._roots.values()
-        }
+        keys = {ca: _name_and_key(ca) for ca in self._roots.values()}
         distinct = set(keys.values())
         uses = Counter(name for name, _ in distinct)
         self.names = {
-            ca: name if uses[name] == 1 else f"{name} (key {key[:8]})"
-            for ca, (name, key) in keys.items()
+            ca: name if uses[name] == 1 else full_name(ca) for ca, (name, _) in keys.items()
         }
         """For people, by the result of ``root_of``."""
         self.count = len(distinct)
@@ -38,6 +44,15 @@ class Trust:
         """Equal on servers that trust the same CAs, whatever the form of their files."""
         self.coord_digest = _digest(key for ca, key in keys.items() if is_coord_ca(ca.subject))
         """The same for the CAs of ``coord certs`` alone."""
+
+    def admits(self, chain: Sequence[x509.Certificate]) -> bool:
+        """Whether a new handshake would find the chain's CA. Unlike ``root_of``, OpenSSL does not
+        recognize a CA that was reissued with the same key but another key identifier."""
+        return any(
+            ca == each or (chains.may_have_issued(ca, each) and chains.has_issued(ca, each))
+            for ca in self._roots
+            for each in chain
+        )
 
     def root_of(self, chain: Sequence[x509.Certificate]) -> x509.Certificate | None:
         """The highest trusted CA above the chain."""

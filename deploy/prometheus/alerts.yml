@@ -147,18 +147,27 @@ groups:
           summary: "the event loop of {{ $labels.instance }} stalls repeatedly"
           description: "The host is overloaded or was suspended. Stalls can trigger elections."
 
+      # With `unless`, both rules also work for servers that do not report the lifetime.
       - alert: CoordCertificateExpiring
-        expr: 2 * 86400 <= coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 14 * 86400
+        expr: |
+          coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 14 * 86400
+          unless coord_tls_expiry_timestamp_seconds{job="coord"} - time() >= coord_tls_lifetime_seconds{job="coord"} / 4
+          unless (
+            coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 2 * 86400
+            unless coord_tls_expiry_timestamp_seconds{job="coord"} - time() >= coord_tls_lifetime_seconds{job="coord"} / 10
+          )
         labels: {severity: warning}
         annotations:
-          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Renew it: see docs/operations/security.md. No restart is needed."
 
       - alert: CoordCertificateExpiryImminent
-        expr: coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 2 * 86400
+        expr: |
+          coord_tls_expiry_timestamp_seconds{job="coord"} - time() < 2 * 86400
+          unless coord_tls_expiry_timestamp_seconds{job="coord"} - time() >= coord_tls_lifetime_seconds{job="coord"} / 10
         labels: {severity: critical}
         annotations:
-          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 2 days"
+          summary: "the {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "After that, peers and clients cannot connect. See docs/operations/security.md."
 
       - alert: CoordCertificateReloadFailing

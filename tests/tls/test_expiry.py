@@ -8,9 +8,14 @@ from coord.app import tls as module
 from tests.support.tls.pki import configured
 
 
+async def test_a_fresh_certificate_for_one_day_needs_no_renewal(pki, caplog):
+    await module.ServerTls(configured(pki.server(days=1))).reload()
+    assert "needs renewal" not in caplog.text
+
+
 async def test_the_warning_is_logged_once_a_day(pki, caplog, monkeypatch):
     """Only `coord status` and `coord doctor` used to tell."""
-    tls = module.ServerTls(configured(pki.server()))
+    tls = module.ServerTls(configured(pki.server(days=730)))
     expires_s = tls.status()["expires_ms"] / 1_000
 
     async def logged(days_left):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -225,6 +227,27 @@ def test_servers_may_differ_in_an_organisations_cas(pki):
     found = views(ServerTls(configured(own)), ServerTls(configured(pki.server(2, days=99), 2)))
     assert not tls_report.warnings(found, 0)
     assert "trust different CAs" in tls_report.notes(found)[-1]
+
+
+async def test_a_ca_that_was_dropped_without_an_overlap_is_named(pki, old, monkeypatch):
+    """cert-manager gave the CA a new key. Every client was cut off, and doctor found nothing."""
+    own = trusting(pki.server(signer=old), old.ca.certificate)
+    tls = ServerTls(configured(own))
+    async with listening(tls, "client") as port:
+        pki.server()
+        await settle(tls)
+        assert not tls.status()["meets_unknown_ca"]
+        assert not await is_served(await connect(port, pki.client(signer=old)))
+    assert tls.status()["meets_unknown_ca"]
+    (name,) = tls.status()["dropped_cas"]
+    assert name.startswith(f"{old.ca.certificate.subject.rfc4514_string()} (key ")
+
+    later = SimpleNamespace(monotonic=lambda: time.monotonic() + 3_600)
+    monkeypatch.setattr("coord.tls.acceptor.time", later)
+    assert not tls.status()["meets_unknown_ca"]
+    trusting(own, old.ca.certificate, pki.ca.certificate)
+    await tls.reload()
+    assert not tls.status()["dropped_cas"]
 
 
 async def test_files_from_the_replaced_ca_are_refused(pki, old):

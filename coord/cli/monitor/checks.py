@@ -30,7 +30,6 @@ NEARLY: Final = 0.8
 LOG_WRITES_MIN: Final = 20
 TICKS_MIN: Final = 50
 OFFSET_MS_MAX: Final = 1_000
-DAY_MS: Final = 86_400_000
 FREE_BYTES_MIN: Final = 1_024 * MIB
 
 _LIMITS: Final[dict[LimitName, tuple[str, str]]] = {
@@ -427,8 +426,8 @@ def _certificates(report: Report) -> Results:
         yield Result(OK, "TLS is off")
         return
     found = []
-    for name, verb, at_ms in expiring(tls, report.sent_ms):
-        level = CRITICAL if at_ms - report.sent_ms < 2 * DAY_MS else WARNING
+    for name, verb, at_ms, is_critical in expiring(tls, report.sent_ms):
+        level = CRITICAL if is_critical else WARNING
         message = f"the {name} {verb} at {moment(at_ms)[:16]} UTC"
         found.append(Result(level, message, f"renew the {name}: see docs/operations/security.md"))
     if tls["reload_error"]:
@@ -436,8 +435,19 @@ def _certificates(report: Report) -> Results:
         found.append(
             Result(WARNING, message, "install valid files; the server cannot start without them")
         )
+    note = ""
+    if tls.get("meets_unknown_ca"):
+        # By itself this is no fault: a CA may have been removed in order to lock someone out.
+        note = "; client handshakes have lately failed because of an unknown CA"
+        for ca in tls["dropped_cas"]:
+            message = f"clients are refused since the CA {ca} was replaced without an overlap"
+            remedy = (
+                "give every client a new certificate and ca.crt; with cert-manager, see"
+                " docs/operations/kubernetes.md"
+            )
+            found.append(Result(WARNING, message, remedy))
     first_ms = min(tls["expires_ms"], tls["ca_expires_ms"] or tls["expires_ms"])
-    yield from found or [Result(OK, f"valid until {moment(first_ms)[:10]}")]
+    yield from found or [Result(OK, f"valid until {moment(first_ms)[:10]}{note}")]
 
 
 def _certificates_and_cas(reports: Sequence[Report]) -> Results:

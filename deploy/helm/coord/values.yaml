@@ -40,7 +40,8 @@ tls:
   # Holds ca.crt, tls.crt and tls.key. The default is coord-tls, or fullnameOverride plus -tls.
   secret: ""
   # A cert-manager issuer that provides ca.crt, such as {name: my-ca, kind: ClusterIssuer}. It then
-  # creates that Secret, and those of Prometheus and the backup job.
+  # creates that Secret, and those of Prometheus and the backup job. If cert-manager also renews the
+  # CA, that Certificate needs privateKey.rotationPolicy: Never, or a renewal cuts off all clients.
   issuerRef: {}
 
 clusterDomain: cluster.local

@@ -6,7 +6,7 @@ import pytest
 
 from coord.cli.cluster import tls_report
 from coord.cli.cluster.reports import Report
-from coord.cli.monitor.checks import CHECKS, CRITICAL, DAY_MS, NOT_CHECKED, OK, WARNING, examine
+from coord.cli.monitor.checks import CHECKS, CRITICAL, NOT_CHECKED, OK, WARNING, examine
 from coord.model.causes import Cause
 from tests.cli.monitor.reports import (
     BOUNDS,
@@ -19,14 +19,19 @@ from tests.cli.monitor.reports import (
     status_of,
 )
 
+DAY_MS = 86_400_000
+
 
 def _problems(*reports):
     return [(name, it) for name, each in examine(reports).items() for it in each if it.level != OK]
 
 
-def _tls(days, ca_days=1_000, error=""):
-    expiries = {"expires_ms": NOW_MS + days * DAY_MS, "ca_expires_ms": NOW_MS + ca_days * DAY_MS}
-    return {"status": status_of(3, tls={**expiries, "reload_error": error})}
+def _tls(days, ca_days=1_000, error="", **more):
+    expiries = {
+        "expires_ms": NOW_MS + int(days * DAY_MS),
+        "ca_expires_ms": NOW_MS + ca_days * DAY_MS,
+    }
+    return {"status": status_of(3, tls={**expiries, "reload_error": error, **more})}
 
 
 def _disk(free, tree=0):
@@ -46,6 +51,10 @@ def _usage(**usage):
     [
         {},
         _tls(15),
+        _tls(15, lifetime_ms=730 * DAY_MS),
+        _tls(0.3, ca_days=2, lifetime_ms=DAY_MS, ca_lifetime_ms=7 * DAY_MS),
+        _tls(100, meets_unknown_ca=True, dropped_cas=[]),
+        _tls(100, meets_unknown_ca=False, dropped_cas=["CN=a"]),
         _loopback(),
         _loopback("127.0.0.1", "::1", is_private=True),
         {"directory_mode": 0o2770},
@@ -75,6 +84,10 @@ def test_a_healthy_cluster_passes_every_check(changes):
         (_loopback("127.0.0.1"), "loopback", WARNING, "from 127.0.0.1"),
         (_loopback("127.0.0.6", is_private=True), "loopback", WARNING, "from 127.0.0.6"),
         (_tls(13), "certificates", WARNING, "the certificate expires"),
+        (_tls(0.2, lifetime_ms=DAY_MS), "certificates", WARNING, "the certificate expires"),
+        (_tls(0.09, lifetime_ms=DAY_MS), "certificates", CRITICAL, "the certificate expires"),
+        (_tls(3, lifetime_ms=730 * DAY_MS), "certificates", WARNING, "the certificate expires"),
+        (_tls(99, meets_unknown_ca=True, dropped_cas=["CN=a"]), "certificates", WARNING, "CA CN=a"),
         (_tls(-1), "certificates", CRITICAL, "the certificate expired"),
         (_tls(100, ca_days=1), "certificates", CRITICAL, "the CA expires"),
         (_tls(100, error="bad key"), "certificates", WARNING, "bad key"),

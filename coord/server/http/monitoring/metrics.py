@@ -391,6 +391,13 @@ def _tls(tls: Mapping[str, Any]) -> Iterator[Metric]:
         "certificate",
         ((name, at_ms / 1_000) for name, at_ms in expiries.items() if at_ms is not None),
     )
+    lifetimes = {"server": tls["lifetime_ms"], "ca": tls["ca_lifetime_ms"]}
+    yield _gauge_family(
+        "tls_lifetime_seconds",
+        "Length of the certificate's validity period",
+        "certificate",
+        ((name, ms / 1_000) for name, ms in lifetimes.items() if ms is not None),
+    )
     yield GaugeMetricFamily(
         "coord_tls_reload_failing",
         "1 while changed certificate files cannot be loaded",
