@@ -31,6 +31,7 @@ from coord.protocol.native.client import Reply
 from coord_client._holds.cache_waits import Copies
 from coord_client._holds.guards import GuardedWrites
 from coord_client._holds.work import STOP_TIMEOUT_S, WorkTable
+from coord_client._network.auth_source import AuthSource
 from coord_client._runtime.forks import check_not_forked, fork_count
 from coord_client._runtime.log import log
 from coord_client._runtime.loops import (
@@ -50,7 +51,7 @@ from coord_client.arguments import (
     ttl_ms_of,
 )
 from coord_client.connection import Connector, Dial, TcpDialer, boot_clock_ms, random_spread
-from coord_client.credentials import checked_credential, checked_credentials
+from coord_client.credentials import RotatingCredentials, checked_credential, checked_credentials
 from coord_client.earlier import get_earlier
 from coord_client.hosts import Rotation, join_hosts, parse_connect_string, shuffled
 from coord_client.operations import NEVER_MS, Kind, Operation
@@ -140,6 +141,7 @@ class Client:
         self._awaiting_work = asyncio.Lock()
         self._forks = fork_count()
         self._auth = checked_credentials(auth)
+        self._auth_source = auth if isinstance(auth, AuthSource) else None
         self.default_acl: Final = checked_acl(default_acl)
         """The ACL of znodes that are created without ``acl``; None if no default was given."""
         self.work: Final = WorkTable(stop_timeout_s)
@@ -169,6 +171,9 @@ class Client:
     def _reset(self) -> None:
         """Create the state that a failed start() uses up."""
         self._session: Session = self._new_session()
+        if self._auth_source is not None:
+            self._session.credentials = rotating = RotatingCredentials(self._auth_source)
+            self._auth = checked_credentials(rotating.offer)
         self._session.wanted_takeover_ms = self._takeover_ms
         self._asked_timeout_ms = self._session.timeout_ms
         self._connector: Connector = Connector(

@@ -50,6 +50,7 @@ _ROUTINE_RECONNECT_MS: Final = 3_000
 """Longer than the election of a Raft leader. A reconnect that takes more time is an outage."""
 _OTHER_HOST_MS: Final = 1_000
 """The least time to move to another server before an outage is reported."""
+_LOGIN_REFUSED: Final = "cannot reconnect, still trying"
 
 
 def boot_clock_ms() -> int:
@@ -232,6 +233,7 @@ class Connector:
             self._failed(host, reason_of(error))
             return
         try:
+            self._session.credentials.renew()
             await self._fetch_tokens(host, link)
         except CoordError as error:
             self._session.login_refusal = str(error)
@@ -250,6 +252,8 @@ class Connector:
         why = await asyncio.shield(link.is_gone)
         if self._is_proven:
             log.info("connection to %s ended: %s", host, why)
+            if self._warned.startswith(_LOGIN_REFUSED):
+                self._warned = ""  # A login has worked since, so the next refusal is news.
         else:
             self._failed(host, why)
 
@@ -345,7 +349,7 @@ class Connector:
         self.failures[host] = why
         if self._session.login_refusal:
             # Retrying is right, because a server that lags may not know the credential yet.
-            text = f"cannot reconnect, still trying: {self._session.login_refusal}"
+            text = f"{_LOGIN_REFUSED}: {self._session.login_refusal}"
             self._warn(text, explains_outage=True)
         self._rotation.failed()
 

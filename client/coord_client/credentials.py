@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Iterator
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -26,6 +27,7 @@ from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.requests import Auth
 from coord.protocol.native.client import Reply, encode_request
 from coord.protocol.native.requests import CREDENTIAL_BYTES_MAX, SCHEME_BYTES_MAX
+from coord_client._network.auth_source import AuthSource
 from coord_client.operations import Waiter
 from coord_client.retry import TRANSIENT
 
@@ -131,6 +133,9 @@ class Credentials:
             raise LimitError(f"a client can have at most {CREDENTIALS_MAX} credentials")
         self._all.append(_Credential(request, waiter))
 
+    def renew(self) -> None:
+        """Called before each new connection, and before its Kerberos tokens are fetched."""
+
     def frames(self, xid: int) -> Iterator[bytes]:
         """On a new connection: every credential, under the numbers that follow ``xid``."""
         self._asked.clear()
@@ -213,3 +218,55 @@ class Credentials:
                 credential.waiter.set_exception(ConnectionLostError("the client was closed"))
         self._all.clear()
         self._asked.clear()
+
+
+class RotatingCredentials(Credentials):
+    """The credentials of a command. All of them are replaced when their source changes."""
+
+    def __init__(self, source: AuthSource) -> None:
+        super().__init__()
+        self._source = source
+        self.offer = tuple(source)
+        """What the stored credentials were made from. The client adds the first ones itself."""
+        self._is_faultless = True
+        """Whether the present connection has accepted every credential so far."""
+
+    def renew(self) -> None:
+        """Take the source's credentials for the next connection."""
+        self._is_faultless = True
+        offer = self._source.offer()
+        if offer == self.offer:
+            return
+        requests = checked_credentials(offer)
+        waiters = [each.waiter for each in self._all]
+        if all(each.done() for each in waiters):
+            nobody: Future[Reply] = Future()
+            nobody.cancel()
+            waiters = [nobody] * len(requests)
+        elif len(waiters) != len(requests):
+            return  # The start still waits for a verdict on each of its credentials.
+        # After the start they count as accepted, so that a refusal ends the connection. Otherwise
+        # the client would go on without the identity.
+        self._all = [
+            _Credential(request, waiter, is_accepted=waiter.done())
+            for request, waiter in zip(requests, waiters, strict=True)
+        ]
+        self.offer = offer
+
+    def give_up(self, request: Auth, error: CoordError) -> bool:
+        """A keytab that gives no token counts as a refusal."""
+        return not self._falls_back() and super().give_up(request, error)
+
+    def _falls_back(self) -> bool:
+        """Report a refusal. True if even a client that is starting can try other credentials."""
+        self._is_faultless = False
+        return self._source.refused(self.offer) and len(tuple(self._source)) == len(self._all)
+
+    def _judge(self, credential: _Credential, reply: Reply) -> CoordError | None:
+        if reply.code in TRANSIENT:
+            self._is_faultless = False
+        elif reply.code != OK and self._falls_back():
+            return credential.refusal(reply)
+        elif self._is_faultless and self.are_answered:
+            self._source.accepted(self.offer)
+        return super()._judge(credential, reply)

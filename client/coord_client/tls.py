@@ -29,14 +29,16 @@ class ReloadingContext(ssl.SSLContext):
         self._contents = files.contents()
         configure(self, files)
 
-    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """Start a connection."""
+    def current(self) -> ssl.SSLContext:
+        """The context that has the files' latest valid contents."""
         if time.monotonic() >= self._checked_s + CHECK_INTERVAL_S:
             self._checked_s = time.monotonic()
             self._reload()
-        if self._renewed is not None:
-            return self._renewed.wrap_bio(*args, **kwargs)
-        return super().wrap_bio(*args, **kwargs)
+        return self._renewed or self
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        """Start a connection."""
+        return ssl.SSLContext.wrap_bio(self.current(), *args, **kwargs)
 
     def _reload(self) -> None:
         # OpenSSL cannot remove a CA from a context, and a failed load would leave it half changed.

@@ -8,7 +8,7 @@ import struct
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeVar
 
 from coord.migrate.snapshots import FIELD_BYTES_MAX
@@ -17,8 +17,10 @@ from coord.model.errors import AuthFailedError, ConnectionLostError, ProtocolErr
 from coord.model.kerberos import SCHEME as KERBEROS
 from coord.model.limits import KIB
 from coord.protocol.zookeeper.jute import INT, Body, packed_buffer, packed_string
+from coord_client._network.auth_source import AuthSource
 from coord_client._network.kerberos import parse_login, sasl_login
 from coord_client.hosts import Host
+from coord_client.tls import ReloadingContext
 
 T = TypeVar("T")
 
@@ -51,7 +53,7 @@ class Ensemble:
     """How to reach a ZooKeeper ensemble or a coord cluster."""
 
     hosts: Sequence[Host]
-    auth: Sequence[tuple[str, str]] = field(default=(), repr=False)
+    auth: Iterable[tuple[str, str]] = field(default=(), repr=False)
     tls: ssl.SSLContext | None = None
     timeout_s: float = 10.0
 
@@ -65,7 +67,7 @@ def connected(ensemble: Ensemble) -> Iterator[Connection]:
     failures = []
     for host in ensemble.hosts:
         try:
-            connection = Connection(host, ensemble)
+            connection = _logged_in(host, ensemble)
             break
         except (OSError, ConnectionLostError, ProtocolError) as error:
             failures.append(f"{host}: {error}")
@@ -73,6 +75,20 @@ def connected(ensemble: Ensemble) -> Iterator[Connection]:
         raise ConnectionLostError(f"cannot connect to {'; '.join(failures)}", definite=True)
     with closing(connection):
         yield connection
+
+
+def _logged_in(host: Host, ensemble: Ensemble) -> Connection:
+    source = AuthSource.of(ensemble.auth)
+    while True:
+        offer = source.offer()
+        try:
+            connection = Connection(host, replace(ensemble, auth=offer))
+        except AuthFailedError:
+            if not source.refused(offer):
+                raise
+        else:
+            source.accepted(offer)
+            return connection
 
 
 def _dial(host: Host, ensemble: Ensemble) -> socket.socket:
@@ -83,7 +99,8 @@ def _dial(host: Host, ensemble: Ensemble) -> socket.socket:
             return local.dup()
     made = socket.create_connection(host, ensemble.timeout_s)
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return ensemble.tls.wrap_socket(made, server_hostname=host.name) if ensemble.tls else made
+    tls = ensemble.tls.current() if isinstance(ensemble.tls, ReloadingContext) else ensemble.tls
+    return tls.wrap_socket(made, server_hostname=host.name) if tls else made
 
 
 class Connection:

@@ -138,6 +138,8 @@ class _Agent:
         self._load = load
         self._opener = opener
         self._typed = typed
+        self._target = first.target
+        """What ``_client`` was opened with."""
         self._client: Client | None = None
         """None until the credentials and certificates have been read."""
         self._withdrawn: set[str] = set()
@@ -204,14 +206,22 @@ class _Agent:
             if new is old or new.waits_for != old.waits_for:
                 text = f"waiting to connect: {new.waits_for}"
                 self._report.warning("waiting", text, error=new.waits_for)
-        elif old_client is None or not new.connects_like(old):
-            auth = (*new.target.auth, *self._typed)
-            await self._connect(replace(new.target, auth=auth, background=background), arrived)
+        elif old_client is None or not (new.connects_like(old) or self._has_rotated_to(new)):
+            target = replace(new.target.with_source(self._typed), background=background)
+            await self._connect(target, arrived)
+            self._target = target
         self._config = new
         if old_client is not None and old_client is not self._client:
             closing = asyncio.create_task(self._disconnect(old_client))
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
+
+    def _has_rotated_to(self, new: config.Config) -> bool:
+        """Whether only the credentials are new, and the agent has already logged in with them."""
+        old, source = self._config, self._target.auth_source
+        if source is None or source.working != (*new.target.auth, *self._typed):
+            return False
+        return new.connects_like(old._replace(target=replace(old.target, auth=new.target.auth)))
 
     def _apply(self) -> dict[str, int]:
         if self._client is None or self._is_stopping:

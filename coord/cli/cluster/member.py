@@ -177,7 +177,7 @@ async def _send(target: Target, op: int, arguments: dict[str, Any]) -> None:
     *others, last = ask.addresses_of(target.hosts)
     for address in others:
         try:
-            await context.limited(target, ask.ask(address, op, arguments, target.auth, target.tls))
+            await context.limited(target, ask.ask(address, op, arguments, target.login, target.tls))
         except ConnectionLostError as error:
             if not error.definite:
                 raise
@@ -185,7 +185,7 @@ async def _send(target: Target, op: int, arguments: dict[str, Any]) -> None:
             continue
         else:
             return
-    await context.limited(target, ask.ask(last, op, arguments, target.auth, target.tls))
+    await context.limited(target, ask.ask(last, op, arguments, target.login, target.tls))
 
 
 def _change(

@@ -216,7 +216,7 @@ class Poller:
         """Ask ``address`` for its own report, or for that of ``server``."""
         # A channel serves one request at a time, and several members may share an address.
         idle = self._channels.pop((address, server), None)
-        channel = idle or ask.Channel(address, self._target.auth, self._target.tls)
+        channel = idle or ask.Channel(address, self._target.login, self._target.tls)
         try:
             async with asyncio.timeout(self._patience_s):
                 try:

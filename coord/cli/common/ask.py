@@ -27,6 +27,7 @@ from coord.model.requests import STATUS, Admin, Auth, Request
 from coord.protocol.native.client import OPENING, ClientCodec, Reply, encode_request
 from coord.tls.failures import TLS_REQUIRED, HandshakeError
 from coord.tls.stream import dial
+from coord_client._network.auth_source import AuthSource, Offer
 from coord_client._network.kerberos import token_for
 from coord_client.hosts import SOCKET_PREFIX, Host, parse_connect_string, parse_host
 
@@ -69,7 +70,7 @@ class Channel:
         self, address: str, auth: Iterable[tuple[str, str]] = (), tls: ssl.SSLContext | None = None
     ) -> None:
         self.address = address
-        self._auth = tuple(auth)
+        self._auth = AuthSource.of(auth)
         self._tls = None if address.startswith(f"{SOCKET_PREFIX}/") else tls
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._codec, self._xids = ClientCodec(), count(1)
@@ -106,6 +107,19 @@ class Channel:
             self._streams = None
 
     async def _connect(self) -> None:
+        while True:
+            offer = self._auth.offer()
+            try:
+                await self._connect_with(offer)
+            except AuthFailedError:
+                if not self._auth.refused(offer):
+                    raise
+                self.close()
+            else:
+                self._auth.accepted(offer)
+                return
+
+    async def _connect_with(self, offer: Offer) -> None:
         host = parse_host(self.address)
         try:
             self._streams = await _open(host, self._tls)
@@ -116,7 +130,7 @@ class Channel:
             raise _lost(self.address, fault, definite=True) from error
         self._codec, self._xids = ClientCodec(), count(1)
         self._streams[1].write(OPENING)
-        for scheme, credential in self._auth:
+        for scheme, credential in offer:
             data = credential.encode()
             if scheme == kerberos.SCHEME:
                 peer = None if host.is_socket else self._streams[1].get_extra_info("peername")
@@ -243,7 +257,7 @@ async def answers_of(
     timeout_s: float,
     arguments: dict[str, Any] | None = None,
     *,
-    auth: Sequence[tuple[str, str]] = (),
+    auth: Iterable[tuple[str, str]] = (),
     tls: ssl.SSLContext | None = None,
 ) -> list[Answer]:
     """Ask every address at the same time."""

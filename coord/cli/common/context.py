@@ -6,7 +6,7 @@ import asyncio
 import functools
 import math
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
     from coord.model.requests import Request
     from coord_client import Client
+    from coord_client._network.auth_source import AuthSource
     from coord_client.operations import Kind
 
 T = TypeVar("T")
@@ -43,13 +44,24 @@ class Target:
     timeout_s: float
     as_json: bool
     auth: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    """(scheme, credential) to prove."""
+    """(scheme, credential) as read at the start. Connections use ``login``."""
     background: bool = False
     """Whether to keep connecting instead of failing after ``timeout_s``."""
     session: bool = True
     tls: ssl.SSLContext | None = None
     auth_file: Path | None = None
     session_timeout_s: float = SESSION_TIMEOUT_S
+    auth_source: AuthSource | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def login(self) -> Iterable[tuple[str, str]]:
+        """The ``auth`` argument for a connection, which follows a rotation of ``auth_file``."""
+        return self.auth_source or self.auth
+
+    def with_source(self, typed: tuple[tuple[str, str], ...]) -> Target:
+        """Add the credentials from a prompt, and begin to follow ``auth_file``."""
+        source = credentials.source_of(self.auth_file, self.auth, typed)
+        return replace(self, auth=tuple(dict.fromkeys((*self.auth, *typed))), auth_source=source)
 
 
 Opener = Callable[[Target], AbstractAsyncContextManager["Client"]]
@@ -63,7 +75,7 @@ def _open(target: Target) -> AbstractAsyncContextManager[Client]:
         session_timeout_s=target.session_timeout_s,
         request_timeout_s=target.timeout_s,
         client_name="coord",
-        auth=target.auth,
+        auth=target.login,
         background=target.background,
         session=target.session,
         tls=target.tls,
@@ -129,8 +141,9 @@ def data_options(function: Callable[..., None]) -> Callable[..., None]:
     @functools.wraps(function)
     def wrapper(target: Target, *args: Any, **kwargs: Any) -> None:
         file = kwargs.pop("auth_file")
-        found = credentials.credentials_of(file, kwargs.pop("auth_user"))
-        function(replace(target, auth=found, auth_file=file), *args, **kwargs)
+        target = replace(target, auth=credentials.credentials_of(file, None), auth_file=file)
+        typed = credentials.credentials_of(None, kwargs.pop("auth_user"), {})
+        function(target.with_source(typed), *args, **kwargs)
 
     return wrapper
 

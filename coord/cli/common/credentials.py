@@ -8,13 +8,16 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from coord.cli.common.option_help import CommonOption
 from coord.model.credential_text import FILE_BYTES_MAX, Credential, parse_credentials, variable_text
 from coord.model.errors import ConfigError
+
+if TYPE_CHECKING:
+    from coord_client._network.auth_source import AuthSource
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -59,6 +62,39 @@ def credentials_of(
         password = _asked(f"Password for {user}")
         found.append(("digest", f"{user}:{password}"))
     return tuple(dict.fromkeys(found))
+
+
+def source_of(
+    file: Path | None,
+    first: tuple[Credential, ...],
+    typed: tuple[Credential, ...] = (),
+    environment: Mapping[str, str] = os.environ,
+) -> AuthSource | None:
+    """What reads ``file`` again at each login, given the ``first`` result of ``credentials_of``.
+
+    None without a file, and for a pipe, which can be read only once.
+    """
+    if file is None or not os.path.isfile(file):  # noqa: PTH113 - Path.is_file can raise
+        return None
+    from coord_client._network.auth_source import AuthSource
+    from coord_client.credentials import checked_credentials
+
+    path = file.absolute()  # Not resolved: Kubernetes rotates a Secret by changing a link.
+    fixed = credentials_of(None, None, environment)
+    was_empty = first == fixed
+
+    def read() -> tuple[Credential, ...]:
+        nonlocal was_empty
+        if not os.path.isfile(path):  # noqa: PTH113 - Opening a pipe would block.
+            raise ConfigError(f"{path} is missing or is not a regular file")
+        found = credentials_of(path, None, {})
+        if not found and not was_empty:
+            raise ConfigError(f"{path} contains no credential")
+        checked_credentials(found)
+        was_empty = not found
+        return tuple(dict.fromkeys((*fixed, *found, *typed)))
+
+    return AuthSource(os.fspath(path), tuple(dict.fromkeys((*first, *typed))), read)
 
 
 def text_of(file: Path) -> str:

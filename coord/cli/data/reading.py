@@ -33,7 +33,7 @@ async def _without_session(target: Target) -> Target:
         ask.addresses_of(target.hosts),
         requests.STATUS,
         min(target.timeout_s, PATIENCE_S),
-        auth=target.auth,
+        auth=target.login,
         tls=target.tls,
     )
     views = [status_views.NodeView.of(answer) for answer in answers]

@@ -295,7 +295,7 @@ def _describe(made: Installed, config: Config, seconds: float, *, is_dry_run: bo
 def _require_coord(target: context.Target, cluster: Ensemble) -> None:
     """On a ZooKeeper host, the default of --hosts is ZooKeeper, which never differs from itself."""
     addresses = ask.addresses_of(target.hosts)
-    asked = ask.answers_of(addresses, STATUS, target.timeout_s, auth=target.auth, tls=target.tls)
+    asked = ask.answers_of(addresses, STATUS, target.timeout_s, auth=target.login, tls=target.tls)
     if not any(answer.body for answer in context.run(asked)):
         with connected(cluster):  # This explains an outage or a refused login.
             raise ProtocolError(

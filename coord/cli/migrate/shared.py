@@ -94,7 +94,8 @@ def zookeeper_ensemble(
         auth = credentials.credentials_of(auth_file, None, variables)
     except ConfigError as error:
         raise ConfigError(str(error).replace(credentials.VARIABLE, AUTH_VARIABLE)) from error
-    return Ensemble(hosts.hosts, auth, tls_context(tls_dir) if tls_dir else None, timeout_s)
+    login = credentials.source_of(auth_file, auth, (), variables) or auth
+    return Ensemble(hosts.hosts, login, tls_context(tls_dir) if tls_dir else None, timeout_s)
 
 
 def coord_ensemble(target: Target) -> Ensemble:
@@ -102,7 +103,7 @@ def coord_ensemble(target: Target) -> Ensemble:
     hosts = connect_string(target.hosts)
     if hosts.chroot:
         raise click.UsageError("--hosts cannot have a chroot here: znodes keep their full paths")
-    return Ensemble(hosts.hosts, target.auth, target.tls, target.timeout_s)
+    return Ensemble(hosts.hosts, target.login, target.tls, target.timeout_s)
 
 
 def read_cluster(source: Ensemble, scope: Scope, staging: Staging, progress: Progress) -> None:

@@ -8,14 +8,14 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
 
 import click
 
 from coord.app import journal
-from coord.cli.common import context, credentials, exits, output, report
+from coord.cli.common import context, exits, output, report
 from coord.cli.common.arguments import DurationType
 from coord.cli.common.context import Target
 from coord.cli.common.progress import Progress
@@ -227,7 +227,7 @@ def _repeat(job: _Job, every_s: float) -> NoReturn:
     while True:
         started_s = time.monotonic()
         try:
-            _back_up(_with_current_credentials(job) if has_succeeded else job)
+            _back_up(job)
         except CoordError as error:
             if isinstance(error, _SETUP_ERRORS) and not has_succeeded and not failures:
                 raise
@@ -244,11 +244,3 @@ def _repeat(job: _Job, every_s: float) -> NoReturn:
             failures, pause_s, has_succeeded = 0, RETRY_S_MIN, True
             wait_s = max(0.0, started_s + every_s - time.monotonic())
         time.sleep(wait_s)
-
-
-def _with_current_credentials(job: _Job) -> _Job:
-    """Read ``--auth-file`` again, because a token may be rotated while the command runs."""
-    file = job.target.auth_file
-    if file is None or not file.is_file() or click.get_current_context().params["auth_user"]:
-        return job
-    return replace(job, target=replace(job.target, auth=credentials.credentials_of(file, None)))

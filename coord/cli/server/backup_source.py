@@ -97,7 +97,7 @@ def _require_usable(target: Target, view: NodeView, *, allow_stale: bool) -> Non
     if not view.is_up:
         # The view lacks the error's class, and a refused login needs its own exit code.
         if view.cause is not Cause.TIMEOUT:
-            asked = ask.ask(view.address, requests.STATUS, auth=target.auth, tls=target.tls)
+            asked = ask.ask(view.address, requests.STATUS, auth=target.login, tls=target.tls)
             context.run(context.limited(target, asked))
         raise errors.NotReadyError(view.error)
     if not view.members:
@@ -114,7 +114,7 @@ def _download(
         request_timeout_s=target.timeout_s,
         client_name="coord backup",
         session=not allow_stale,
-        auth=target.auth,
+        auth=target.login,
         tls=target.tls,
     ) as client:
         # A sync needs the leader and its majority, so a server that is cut off cannot answer it.

@@ -160,6 +160,24 @@ def test_the_agent_waits_for_its_token(start, coord_cluster, is_in_file):
     assert Path("log").read_text().count("waiting to connect") == 1
 
 
+@pytest.mark.integration
+def test_a_rotation_and_a_later_reload_restart_no_task(start, coord_cluster):
+    def operate(*words):
+        return coord(*words, "--hosts", coord_cluster.hosts).stdout
+
+    operate("user", "add", "rotor", "--no-password", "--role", "admin")
+    old = operate("token", "create", "rotor")
+    Path("token").write_text(old)
+    agent = start(f"hosts = '{coord_cluster.hosts}'\nauth_file = 'token'\n{WEB}")
+    wait_status(lambda it: it["ok"])
+    Path("token").write_text(operate("token", "create", "rotor"))
+    operate("token", "revoke", old.split("_")[1])
+    wait_until(lambda: Path("log").read_text().count("connected to") >= 2, within_s=60)
+    agent.send_signal(signal.SIGHUP)
+    wait_until(lambda: "reloaded" in Path("log").read_text(), within_s=60)
+    assert "1 unchanged" in Path("log").read_text()
+
+
 @pytest.mark.slow
 def test_an_agent_that_waits_has_metrics_and_drains_and_stops(start, monkeypatch, tmp_path):
     """It has no connection yet."""

@@ -31,7 +31,7 @@ class CommandCluster(MemoryCluster):
             self.connect_string,
             settings,
             request_timeout_s=target.timeout_s,
-            auth=target.auth,
+            auth=target.login,
             dial=self.dial,
             clock_ms=lambda: round(loop.time() * 1_000),
         )
