@@ -73,7 +73,7 @@ async def check_http(address, context, anonymous):
 async def test_a_running_cluster_moves_to_tls_without_losing_a_session(cluster, pki):
     """The steps of the manual; afterwards only clients with a certificate are served."""
     for number in cluster.nodes:
-        pki.server(number, days=10)
+        pki.server(number, age_days=80, days=90)
     alice = pki.client()
     context = tls_context(alice)
     await asyncio.to_thread(cluster.start)
