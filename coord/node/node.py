@@ -49,8 +49,9 @@ from coord.session.heartbeats import BATCH_INTERVAL_MS
 from coord.watch.notify import BOOKMARK_MS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
+    from coord.model.steps import Steps
     from coord.node.gateway.auth.audit import Audit
     from coord.node.gateway.base.connection import Connection
     from coord.node.peers.messages import SessionHeartbeats
@@ -387,6 +388,12 @@ class Node:
 
     def holds_apply(self) -> bool:
         return self._event_queues.holds_apply
+
+    def commands_after_reads(self) -> Collection[bytes]:
+        return self.gateway.dispatcher.pipelining.commands
+
+    def serve_reads_before(self, command: bytes) -> Steps[None]:
+        return self.gateway.dispatcher.pipelining.serve_before(command)
 
     def on_apply_stalled(self) -> None:
         self.disk_guard.on_apply_stalled()

@@ -1,7 +1,8 @@
 """Applies committed log entries to the tree as a job, so that the event loop keeps running.
 
 Between batches it advances the flush of the tree. After a storage error it retries the same batch.
-It also holds each linearizable read until its read index has been applied.
+It also holds each linearizable read until its read index has been applied, and stops before a write
+until its session's earlier reads are served.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from coord.model.commands import STAMP
 from coord.model.errors import (
     CorruptionError,
     NewerFormatError,
@@ -17,11 +19,11 @@ from coord.model.errors import (
 from coord.model.limits import KIB
 from coord.node.scheduler import Job, Priority
 from coord.raft import Index, LogSlice
-from coord.raft.unstable import payload_bytes, split_by_bytes
+from coord.raft.unstable import payload_bytes, split_by_bytes, sub_slice
 from coord.store.apply.state_machine import split_batch
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from coord.model.steps import Steps
     from coord.node.core.events import DriverEvents
@@ -242,13 +244,25 @@ class Applier:
                 return not machine.must_flush or self._store.tree.is_waiting
         if self._applying is None:
             self._current = self._take_committed()
-            self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)
+            if stops := self._events.commands_after_reads():
+                self._applying = self._apply_after_reads(stops)
+            else:
+                self._applying = machine.apply_steps(self._current, APPLY_CHANGES_MAX)
         try:
             next(self._applying)
         except StopIteration as end:
             self._applying = None
             self._applied(end.value)
         return False
+
+    def _apply_after_reads(self, stops: Collection[bytes]) -> Steps[AppliedBatch]:
+        """Serve the reads that precede the first entry of ``_current``, and apply its entries up to
+        the next one that reads precede."""
+        command = self._current[0].payloads[0][STAMP.size :]
+        if command in stops:
+            yield from self._events.serve_reads_before(command)
+        entries = _until_stop(self._current, stops)
+        return (yield from self._store.machine.apply_steps(entries, APPLY_CHANGES_MAX))
 
     def _apply_failed(self, error: Exception) -> None:
         """Requeue the batch after a storage error, and escalate if the errors continue.
@@ -299,7 +313,7 @@ class Applier:
         return taken
 
     def _applied(self, batch: AppliedBatch) -> None:
-        # The state machine may end a batch early. The remaining entries are applied next.
+        # A batch may end early. The remaining entries are applied next.
         if batch.last < self._current[-1].last:
             left = [_after(it, batch.last) for it in self._current if it.last > batch.last]
             self._committed[:0] = left
@@ -318,6 +332,17 @@ class Applier:
             confirmed = max(confirmed, self._reads.popleft()[0])
         if confirmed:
             self._events.on_reads_confirmed(confirmed)
+
+
+def _until_stop(slices: list[LogSlice], stops: Collection[bytes]) -> list[LogSlice]:
+    """The first entry, and those that follow until one has a command in ``stops``."""
+    for at, entries in enumerate(slices):
+        for index, payload in enumerate(entries.payloads, entries.first):
+            if index > slices[0].first and payload[STAMP.size :] in stops:
+                if index == entries.first:
+                    return slices[:at]
+                return [*slices[:at], sub_slice(entries, entries.first, Index(index - 1))]
+    return slices
 
 
 def _after(entries: LogSlice, index: int) -> LogSlice:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from coord.model.steps import Steps
     from coord.raft import NodeId, SnapshotMeta, Term
     from coord.store.apply.applied import AppliedBatch
 
@@ -28,6 +31,14 @@ class DriverEvents(Protocol):
     def holds_apply(self) -> bool:
         """Whether applying must pause until earlier watch events have been matched or sent. Call
         ``Applier.wake`` when the pause ends."""
+        ...
+
+    def commands_after_reads(self) -> Collection[bytes]:
+        """The commands that must not be applied until ``serve_reads_before`` has run for them."""
+        ...
+
+    def serve_reads_before(self, command: bytes) -> Steps[None]:
+        """Serve the reads that must not see ``command``. All entries before it are applied."""
         ...
 
     def on_apply_stalled(self) -> None:

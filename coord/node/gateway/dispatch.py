@@ -2,8 +2,8 @@
 
 A session's writes are proposed in the order sent, without waiting for each other's results. A read
 waits until the session's earlier writes are applied on this server, so that it sees them. Later
-writes are not proposed until the read is served. Otherwise they could be applied in the same batch
-as the earlier ones, and the read would see them too. A linearizable read also waits for its read
+writes must not be applied until the read is served, or it would see them too. They wait in the
+queue, unless ``pipelining`` can propose them early. A linearizable read also waits for its read
 round, a ReadIndex exchange with the leader. Any other read of a ZooKeeper client waits briefly for
 another client's write to the same znode (``pending_writes``).
 
@@ -32,6 +32,7 @@ from coord.node.gateway.auth.confined import screened
 from coord.node.gateway.base import read_only
 from coord.node.gateway.base.connection import Connection, Pause, Phase, Waiting
 from coord.node.gateway.output.jobs import describe
+from coord.node.gateway.pipelining import Pipelining
 from coord.node.gateway.reads.confined_reads import ConfinedReads
 from coord.node.gateway.reads.long_reads import LongReads
 from coord.node.gateway.reads.pending_writes import PendingWrites
@@ -95,6 +96,7 @@ class Dispatcher:
         self._long_reads = LongReads(context, reads, listings)
         self._confined_reads = ConfinedReads(context, listings)
         self.pending = PendingWrites(context, self.serve)
+        self.pipelining = Pipelining(context, reads, self._long_reads, self.pending, writer, window)
         self._is_linearizable = context.settings.linearizable_reads
         self._writer = writer
         self._window = window
@@ -155,7 +157,7 @@ class Dispatcher:
             else:
                 self._other(conn, kind, xid, request, seq, acked)
         self._replies.flush()  # Send the replies now, before other sockets are read.
-        if len(conn.in_flight) + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
+        if len(conn.in_flight) + conn.overtaken + len(conn.waiting) > CONNECTION_REQUESTS_MAX:
             conn.stop_reading()
 
     def _other(
@@ -224,7 +226,7 @@ class Dispatcher:
             elif entry := self.pending.awaited_by(request):
                 self.pending.add_reader(conn, entry)
         conn.wait(Waiting(xid, request, seq, acked, round_id, entry))
-        if not conn.in_flight:
+        if not conn.in_flight or (conn.is_zookeeper and type(request) in WRITES):
             self._serve_due(conn)
 
     # --- queued requests ------------------------------------------------------------------------
@@ -260,7 +262,7 @@ class Dispatcher:
         self._replies.flush()  # Send the replies now, not in the next loop iteration.
 
     def _is_due(self, conn: Connection) -> bool:
-        """Whether the first queued request can be served now.
+        """Whether the first queued request can be served now, or a write may overtake it.
 
         An ordinary write does not wait for the connection's writes in flight. Any other request,
         including a ``DeferredWrite`` (a write that is ordered like a linearizable read), waits
@@ -276,11 +278,9 @@ class Dispatcher:
         kind = type(first.request)
         if kind in WRITES or kind is Command:
             return True
-        return (
-            not conn.in_flight
-            and first.round <= self._rounds.confirmed
-            and first.entry <= self.pending.released
-        )
+        if conn.in_flight:
+            return self.pipelining.may_overtake(conn)
+        return first.round <= self._rounds.confirmed and first.entry <= self.pending.released
 
     def _serve_due(self, conn: Connection) -> None:
         burst = 0
@@ -309,8 +309,11 @@ class Dispatcher:
     def _serve_first(self, conn: Connection, burst: int) -> int:
         """Serve the first queued request. ``burst`` is the bytes of unflushed replies so far, and
         the result is the updated count."""
+        kind = type(conn.waiting[0].request)
+        if conn.in_flight and kind not in WRITES and kind is not Command:
+            self.pipelining.overtake(conn)
+            return burst
         xid, request, seq, acked, _, _ = conn.take_first()
-        kind = type(request)
         if kind in READS or (kind is rq.Sync and not conn.needs_login):
             return self._read(conn, xid, request, burst)
         if kind in WRITES:

@@ -168,6 +168,7 @@ class Gateway:
             return
         conn.mark_lost()
         del self.connections[conn]
+        self.dispatcher.pipelining.lost(conn)
         self.writer.lost(conn)
         self.logins.lost(conn)
         if self.audit is not None:

@@ -80,6 +80,8 @@ class Results:
             self._replies.end(conn, "revoked", _REVOKED)
         self._dispatcher.admit()
         for conn in answered:
+            if conn.overtaken:
+                self._dispatcher.pipelining.serve_early(conn)
             if conn.waiting or conn.paused:
                 self._dispatcher.serve(conn)
         if self._dispatcher.pending.readers:

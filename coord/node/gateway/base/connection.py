@@ -101,8 +101,9 @@ class Connection:
 
     Invariant: every request in ``waiting`` arrived after every write in ``in_flight``. A queued
     read is served only when ``in_flight`` is empty, and the writes behind it are proposed only
-    after that. A read therefore sees its session's earlier writes and none of its later ones
-    (guarantee 3 in docs/guide/guarantees.md).
+    after it has left the queue: it has been served, or ``Pipelining`` has taken charge of it. A
+    read therefore sees its session's earlier writes and none of its later ones (guarantee 3 in
+    docs/guide/guarantees.md).
     """
 
     __slots__ = (
@@ -121,10 +122,13 @@ class Connection:
         "is_leaving",
         "is_lost",
         "is_zookeeper",
+        "kept_in_place",
         "link",
+        "longest_write",
         "needs_login",
         "next_seq",
         "outbox",
+        "overtaken",
         "owed",
         "owed_bytes",
         "pause_reasons",
@@ -184,6 +188,13 @@ class Connection:
         """The client has received the results of all writes up to this sequence number."""
         self.in_flight: deque[InFlight] = _NOTHING
         """The proposed writes that are not answered yet, oldest first."""
+        self.longest_write = 0
+        """The bytes of the longest write since ``in_flight`` was last empty."""
+        self.overtaken = 0
+        """The number of unanswered reads that arrived before a write in flight."""
+        self.kept_in_place: Waiting | None = None
+        """The first queued request, if it was decided that no write overtakes it. This saves
+        examining the queue again after every batch."""
         self.prerequisites: dict[int, tuple[bytes, ...]] = {}
         """By a write's sequence number, the extra commands that are proposed ahead of that write,
         also when it is resent. ``keep_lock_path`` adds them to make sure that a lock's parent znode
@@ -342,6 +353,8 @@ class Connection:
         self.next_seq = seq + 1
         if self.in_flight is _NOTHING:
             self.in_flight = deque()
+        if not self.in_flight or len(command) > self.longest_write:
+            self.longest_write = len(command)
         self.in_flight.append((seq, xid, command, cost))
 
     def complete_write(self) -> InFlight:
@@ -384,7 +397,14 @@ class Connection:
 
     def take_first(self) -> Waiting:
         """Remove and return the first queued request."""
+        self.kept_in_place = None
         return self.waiting.popleft()
+
+    def keep_first_in_place(self) -> None:
+        self.kept_in_place = self.waiting[0]
+
+    def count_overtaken(self, change: int) -> None:
+        self.overtaken += change
 
     def replace_first(self, waiting: Waiting) -> None:
         self.waiting[0] = waiting
@@ -400,7 +420,7 @@ class Connection:
     @property
     def backlog(self) -> int:
         """Requests not answered yet."""
-        return len(self.in_flight) + len(self.waiting)
+        return len(self.in_flight) + self.overtaken + len(self.waiting)
 
     def weigh(self, size: int) -> None:
         """Count ``size`` bytes read while requests are queued, and stop reading if the queue is too

@@ -63,7 +63,11 @@ class LongReads:
         cannot answer at once because the value, child list or ACL is large."""
         kind = type(request)
         queue = self._large if kind is rq.Get or kind is rq.GetAcl else None
-        self._jobs.add(conn, xid, request, self._steps[kind](conn, xid, request), queue)
+        self._jobs.add(conn, xid, request, self.steps(conn, xid, request), queue)
+
+    def steps(self, conn: Connection, xid: int, request: Any) -> Steps[None]:
+        """The steps of such a request. The last one replies or raises CoordError."""
+        return self._steps[type(request)](conn, xid, request)
 
     def _get(self, conn: Connection, xid: int, request: rq.Get) -> Steps[None]:
         yield from self._tree.reader.load_acl(request.path)

@@ -146,9 +146,14 @@ class Window:
             conn.stop_reading()
         self._queue[conn] = None
 
+    @property
+    def has_room(self) -> bool:
+        """Whether a write of any size would be proposed without waiting."""
+        return self._used < WINDOW_BYTES and not self._overload()
+
     def next_in_queue(self) -> Connection | None:
         """Take the first connection out of the queue if there is room."""
-        if not self._queue or self._used >= WINDOW_BYTES or self._overload():
+        if not self._queue or not self.has_room:
             return None
         conn = next(iter(self._queue))
         del self._queue[conn]

@@ -1,0 +1,213 @@
+"""Proposes a ZooKeeper session's writes while its earlier reads still wait (decision 0012).
+
+Of ``[write 1, read, write 2]``, the read must see write 1 and nothing from write 2 on. That
+includes the writes of other sessions: if write 2 releases a lock, the read must not see the next
+holder's data. Write 2 may still *overtake* the read on its way into the log, provided that this
+server answers the read before it applies write 2. The applier therefore ends a batch before each
+such write, and first serves the reads that are left. They see an ordinary state between two
+batches, so their watches and the order of events need no special care.
+
+An overtaken read cannot be answered once that point has passed. If the connection ends, which it
+also does when a snapshot replaces the tree, the read is dropped and a ZooKeeper client reports a
+connection loss. A native client would send the read again and see its own later write, so the
+writes of native sessions overtake nothing.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from coord.model import commands
+from coord.model import requests as rq
+from coord.model.errors import NoAuthError
+from coord.model.limits import KIB, MIB
+from coord.model.operations import Effect, with_effect
+from coord.model.znode import Stat
+from coord.node.gateway.auth.confined import screened
+from coord.node.gateway.base.connection import Connection, Phase, Waiting
+from coord.node.gateway.reads.listings import LISTED_BETWEEN
+from coord.node.gateway.writes.writer import WRITES
+from coord.store.tables.znode_record import STAT_AT, STAT_END
+
+if TYPE_CHECKING:
+    from coord.model.steps import Steps
+    from coord.node.gateway.context import Context
+    from coord.node.gateway.reads.long_reads import LongReads
+    from coord.node.gateway.reads.pending_writes import PendingWrites
+    from coord.node.gateway.reads.short_reads import ShortReads
+    from coord.node.gateway.writes.window import Window
+    from coord.node.gateway.writes.writer import Writer
+
+BUDGET_BYTES: Final = 2 * MIB
+"""Limits the estimated replies to all overtaken reads of one server. Apply has to produce them even
+for a client that reads nothing, so this bounds both their memory and the delay of other writes."""
+READ_BYTES: Final = 2 * KIB
+"""Added to each reply's size, to account for the time that any read takes."""
+NAME_BYTES: Final = 256
+_READS: Final = with_effect(Effect.ZNODE_READ) | {rq.Sync}
+
+
+class _Overtaken(NamedTuple):
+    """The unanswered reads between the write ``seq`` and the write before it."""
+
+    conn: Connection
+    seq: int
+    reads: deque[Waiting]
+    cost: int
+
+
+class Pipelining:
+    """The overtaken reads of one server.
+
+    Invariant: the write that overtook a read stays in its connection's ``in_flight`` until the read
+    is answered. Whatever waits for the writes in flight therefore waits for these reads too.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        reads: ShortReads,
+        long_reads: LongReads,
+        pending: PendingWrites,
+        writer: Writer,
+        window: Window,
+    ) -> None:
+        self._tree = context.tree
+        self._scheduler = context.scheduler
+        self._rounds = context.rounds
+        self._replies = context.replies
+        self._jobs = context.jobs
+        self._reads = reads
+        self._long_reads = long_reads
+        self._pending = pending
+        self._writer = writer
+        self._window = window
+        self._room = BUDGET_BYTES
+        self.commands: dict[bytes, _Overtaken] = {}
+        """The reads, by the logged command with which the write after them takes effect."""
+
+    # --- proposing ------------------------------------------------------------------------------
+
+    def may_overtake(self, conn: Connection) -> bool:
+        """Whether ``overtake`` should be tried for a connection with writes in flight."""
+        return conn.is_zookeeper and _reads_before_write(conn) > 0 and self._window.has_room
+
+    def overtake(self, conn: Connection) -> None:
+        """Propose the first queued write if the reads before it are cheap. Otherwise they hold it
+        back, and ``may_overtake`` becomes false."""
+        count, cost = _reads_before_write(conn), 0
+        for read in islice(conn.waiting, count):
+            cost += self._cost(conn, read.request)
+            if cost > self._room:
+                conn.keep_first_in_place()
+                return
+        reads = deque([conn.take_first() for _ in range(count)])
+        write, seq = conn.take_first(), conn.next_seq
+        self._writer.submit(conn, write.xid, write.request, write.seq, write.acked)
+        if conn.next_seq == seq:
+            # The write was deferred or refused, and is first in the queue again.
+            for read in reversed(reads):
+                conn.wait_first(read)
+            return
+        self.commands[_command(conn, -1)] = _Overtaken(conn, seq, reads, cost)
+        self._room -= cost
+        conn.count_overtaken(count)
+
+    def _cost(self, conn: Connection, request: Any) -> int:
+        """Estimate the size of a read's reply. A read that needs a job exceeds any budget."""
+        if conn.is_confined and screened(conn, request) is not request:
+            return BUDGET_BYTES + 1
+        # A write in flight may give the znode a larger value than it has now.
+        cost = READ_BYTES + len(request.path) + conn.longest_write
+        record = self._tree.reader.record(request.path)
+        if record is None:
+            return cost
+        stat = Stat.unpack(record[STAT_AT:STAT_END])
+        if type(request) is rq.Get:
+            cost += stat.data_length
+        elif type(request) is rq.Children:
+            is_long = stat.num_children > LISTED_BETWEEN
+            cost += BUDGET_BYTES if is_long else NAME_BYTES * stat.num_children
+        return cost + len(record)
+
+    # --- serving --------------------------------------------------------------------------------
+
+    def serve_early(self, conn: Connection) -> None:
+        """Serve the reads that follow a write which was just answered, so that they need not wait
+        for the next write to commit. This leaves to ``serve_before`` whatever it cannot do now."""
+        command = _command(conn, 0)
+        overtaken = self.commands.get(command)
+        if overtaken is None:
+            return
+        while overtaken.reads and not conn.pause_reasons and self._scheduler.has_time():
+            read = overtaken.reads[0]
+            if read.round > self._rounds.confirmed or read.entry > self._pending.released:
+                return
+            if not self._serve_short(conn, read):
+                return
+            self._answered(command)
+
+    def serve_before(self, command: bytes) -> Steps[None]:
+        """Serve the reads that ``command``, the next entry to be applied, has overtaken.
+
+        They wait for no read round. The command was proposed after they arrived, so every write
+        that was acknowledged by then precedes it in the log. The applier may close this generator
+        and start again, so a read is removed only once it is answered.
+        """
+        conn, seq, reads, _ = self.commands[command]
+        if conn.in_flight[0][0] != seq:
+            return  # An earlier write is missing, so the entry has no effect and will be resent.
+        while reads and conn.phase is not Phase.CLOSED:
+            read = reads[0]
+            if not self._serve_short(conn, read):
+                # The znode has grown since the estimate. Apply waits for this work, which is the
+                # server's own and does not depend on the client.
+                steps = self._long_reads.steps(conn, read.xid, read.request)
+                while conn.phase is not Phase.CLOSED and self._jobs.step(conn, read.xid, steps):
+                    yield
+            self._answered(command)
+            yield
+
+    def _serve_short(self, conn: Connection, read: Waiting) -> bool:
+        """Answer a read, or return False if that takes several steps."""
+        request = screened(conn, read.request) if conn.is_confined else read.request
+        if isinstance(request, NoAuthError):
+            self._replies.refuse(conn, read.xid, request)
+            return True
+        frame = self._reads.serve(conn, read.xid, request)
+        if frame is not None:
+            self._replies.send(conn, frame)
+        return frame is not None
+
+    def _answered(self, command: bytes) -> None:
+        overtaken = self.commands.get(command)
+        if overtaken is not None:  # Sending may have ended the connection.
+            overtaken.reads.popleft()
+            overtaken.conn.count_overtaken(-1)
+            if not overtaken.reads:
+                self._room += self.commands.pop(command).cost
+
+    def lost(self, conn: Connection) -> None:
+        """Drop the reads of a connection that has ended. Its writes may still commit."""
+        if conn.overtaken:
+            for command in [key for key, it in self.commands.items() if it.conn is conn]:
+                self._room += self.commands.pop(command).cost
+            conn.count_overtaken(-conn.overtaken)
+
+
+def _reads_before_write(conn: Connection) -> int:
+    """The number of reads with which the queue begins, or 0 unless a write may overtake them."""
+    for count, waiting in enumerate(conn.waiting):
+        kind = type(waiting.request)
+        if kind not in _READS or waiting is conn.kept_in_place:
+            return count if kind in WRITES else 0
+    return 0
+
+
+def _command(conn: Connection, position: int) -> bytes:
+    """The last command that the log gets for one of the connection's writes in flight."""
+    seq, _, write, _ = conn.in_flight[position]
+    last = commands.entry_count(write) - 1
+    return commands.entry_of(write, conn.session, conn.generation, seq, last) if last else write
