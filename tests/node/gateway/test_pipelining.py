@@ -1,0 +1,197 @@
+"""A ZooKeeper session's writes enter the log ahead of its reads, which still keep their place."""
+
+from __future__ import annotations
+
+import pytest
+
+from coord.model.errors import StorageError
+from coord.model.features import FEATURE_LEVEL
+from coord.model.limits import COMMAND_BYTES_MAX, CONNECTION_OUTBOX_BYTES_MAX, MIB
+from tests.support.node import single as native
+from tests.support.node.failing_apply import fails_with
+from tests.support.node.single import Single
+from tests.support.node.trio import Trio
+from tests.support.node.zookeeper import (
+    CHANGED,
+    CLOSE,
+    EPHEMERAL,
+    Event,
+    children,
+    count,
+    create,
+    delete,
+    exists,
+    get,
+    get_acl,
+    multi,
+    put,
+    roomy_client,
+    sync,
+    zoo,
+)
+
+
+@pytest.fixture(params=[0, 1], ids=["idle", "busy"])
+def single(request):
+    """A busy server's time slices end after a few steps."""
+    single = Single(step_ms=request.param, feature_level=FEATURE_LEVEL)
+    peer = zoo(single)
+    peer.ok(create("/a", b"old"))
+    peer.ok(create("/b"))
+    return single
+
+
+def send_uncommitted(peer, *requests):
+    """Send while nothing can commit. Returns the xids and the number of new log entries."""
+    single = peer.single
+    single.hands.disk_works = False
+    before = single.node.driver.log_end
+    xids = peer.send(*requests)
+    single.run()
+    return xids, single.node.driver.log_end - before
+
+
+def commit(peer, xids):
+    """Let everything commit, and return the replies, which must come once and in order."""
+    peer.single.hands.disk_works = True
+    peer.single.run()
+    replies = [it for it in peer.replies() if it.xid >= xids[0]]
+    assert [it.xid for it in replies] == xids
+    return replies
+
+
+def data(reply):
+    return reply.reader().buffer()
+
+
+@pytest.mark.parametrize("read", [get, exists, children, get_acl, sync])
+def test_a_read_holds_back_no_write(single, read):
+    peer = zoo(single)
+    xids, proposed = send_uncommitted(peer, *[put("/a", b"x"), read("/a")] * 10)
+    assert proposed == 10
+    replies = commit(peer, xids)
+    assert [it.zxid for it in replies[1::2]] == [it.zxid for it in replies[::2]]
+
+
+@pytest.mark.parametrize("release", [delete("/lock"), multi(delete("/lock")), CLOSE])
+@pytest.mark.parametrize("is_congested", [False, True])
+def test_a_read_before_a_release_misses_the_next_holders_write(single, release, is_congested):
+    holder, successor = zoo(single), zoo(single)
+    holder.ok(create("/lock", flags=EPHEMERAL))
+    xids, proposed = send_uncommitted(holder, put("/a", b"mine"), get("/a"), release)
+    assert proposed == 2
+    if is_congested:
+        single.node.gateway.congested(holder.conn)
+    later, _ = send_uncommitted(successor, create("/lock"), put("/a", b"next"))
+    assert [it.err for it in commit(successor, later)] == [0, 0]
+    assert data(commit(holder, xids)[1]) == b"mine"
+
+
+def test_a_watch_fires_for_the_next_write_and_not_for_the_previous_one(single):
+    peer = zoo(single)
+    xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a", watch=True), put("/a", b"2"))
+    first, read, second = commit(peer, xids)
+    assert peer.link.received == [first, read, Event(CHANGED, "/a"), second]
+
+
+def test_a_read_does_not_wait_for_the_next_write_to_commit():
+    single = Single()
+    peer = zoo(single)
+    send_uncommitted(peer, create("/a", b"1"))
+    (read, write), proposed = send_uncommitted(peer, get("/a"), put("/a", b"2"))
+    assert proposed == 1
+    first, done = single.hands.writes.popleft()
+    single.store.log.write([first])
+    done(None)
+    single.run()
+    assert (data(peer.reply(read)), peer.reply(write)) == (b"1", None)
+
+
+@pytest.mark.parametrize("settings", [{}, {"linearizable_reads": True}])
+def test_an_overtaken_read_sees_what_another_server_has_acknowledged(settings):
+    trio = Trio(**settings)
+    reader, writer = zoo(trio.follower), zoo(trio.leader)
+    trio.follower.stop_applying()
+    reader.send(create("/a"), exists("/a"), create("/b"))
+    trio.run()
+    writer.ok(put("/a", b"new"))
+    read, _ = reader.send(get("/a"), put("/a", b"later"))
+    trio.run()
+    trio.follower.resume_applying()
+    assert data(reader.reply(read)) == b"new"
+
+
+def test_a_native_read_holds_back_later_writes(single):
+    requests = native.put("/a", b"1"), native.get("/a"), native.put("/a", b"2")
+    assert send_uncommitted(single.client(), *requests)[1] == 1
+
+
+@pytest.mark.parametrize("read", [children, count])
+def test_a_long_read_holds_back_later_writes(single, read):
+    peer = zoo(single)
+    peer.ok(multi(*[create(f"/a/{n}") for n in range(300)]))
+    xids, proposed = send_uncommitted(peer, put("/b", b""), get("/b"), read("/a"), create("/a/x"))
+    assert proposed == 1
+    assert commit(peer, xids)[2].reader().i32() == 300
+
+
+@pytest.mark.slow
+def test_a_listing_that_has_become_long_is_served_in_its_place(single):
+    peer, other = zoo(single), zoo(single)
+    send_uncommitted(other, multi(*[create(f"/a/{n}") for n in range(300)]))
+    xids, proposed = send_uncommitted(peer, put("/b", b""), children("/a"), create("/a/x"))
+    assert proposed == 2
+    assert commit(peer, xids)[1].reader().i32() == 300
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [COMMAND_BYTES_MAX, 3 * MIB], ids=["in parts", "deferred"])
+def test_a_large_write_stays_behind_the_read(single, size):
+    peer = roomy_client(single)
+    xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", bytes(size)), get("/a"))
+    replies = commit(peer, xids)
+    assert (data(replies[1]), len(data(replies[3]))) == (b"1", size)
+
+
+def test_a_refused_write_is_answered_after_the_read(single):
+    peer = zoo(single)
+    single.node.gateway.window.has_space = False
+    xids, _ = send_uncommitted(peer, delete("/b"), get("/a"), put("/a", b""), delete("/a"))
+    assert [bool(it.err) for it in commit(peer, xids)] == [False, False, True, False]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_written_first", [True, False])
+def test_a_client_that_does_not_read_is_not_sent_more_than_fits(single, is_written_first):
+    peer, write = zoo(single), put("/a", bytes(100_000))
+    if is_written_first:
+        peer.ok(write)
+        write = put("/b", b"")
+    xids, _ = send_uncommitted(peer, write, *[get("/a"), put("/b", b"")] * 200)
+    single.node.gateway.congested(peer.conn)
+    single.hands.disk_works = True
+    zoo(single).ok(put("/b", b"others go on"))
+    assert sum(len(it.body) for it in peer.replies()) < CONNECTION_OUTBOX_BYTES_MAX // 2
+    single.node.gateway.drained(peer.conn)
+    commit(peer, xids)
+
+
+def test_lost_connections_leave_room_for_others(single):
+    zoo(single).ok(put("/a", bytes(900_000)))
+    for peer in [zoo(single) for _ in range(5)]:
+        assert send_uncommitted(peer, put("/b", b""), get("/a"), put("/b", b""))[1] == 2
+        single.node.gateway.lost(peer.conn)
+    single.hands.disk_works = True
+    assert zoo(single).ok(exists("/b")).stat()["version"] == 10
+
+
+def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatch):
+    peer, machine = zoo(single), single.store.machine
+    xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", b"2"))
+    single.node.gateway.congested(peer.conn)
+    attempts = [machine.apply_steps, fails_with(StorageError("no space")), machine.apply_steps]
+    monkeypatch.setattr(machine, "apply_steps", lambda *args: attempts.pop(0)(*args))
+    single.hands.disk_works = True
+    single.pass_ms(300)
+    assert data(commit(peer, xids)[1]) == b"1"
+    assert not attempts
