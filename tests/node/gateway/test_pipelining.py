@@ -190,7 +190,11 @@ def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatc
     xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", b"2"))
     single.node.gateway.congested(peer.conn)
     attempts = [machine.apply_steps, fails_with(StorageError("no space")), machine.apply_steps]
-    monkeypatch.setattr(machine, "apply_steps", lambda *args: attempts.pop(0)(*args))
+
+    def next_attempt(*arguments):
+        return attempts.pop(0)(*arguments)
+
+    monkeypatch.setattr(machine, "apply_steps", next_attempt)
     single.hands.disk_works = True
     single.pass_ms(300)
     assert data(commit(peer, xids)[1]) == b"1"
