@@ -80,7 +80,16 @@ PROBES: Final = (
     Case("fanout", "5,000 watchers of one znode", systems=(*ON_ZOOKEEPERS_WIRE, "coord-native")),
     Case("memory", "200,000 znodes of 100 bytes", systems=PUBLISHED_SYSTEMS),
 )
-LOCK: Final = Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE)
+ONE_SESSION: Final = _load(
+    "mixed-1x64", "90 % get, 10 % set, 1 × 64", "-o mixed -c 1 -d 64", ON_ZOOKEEPERS_WIRE
+)
+PYTHON_LOADS: Final = (
+    Case("threads-16", "get and set, 16 threads on one client", systems=ON_ZOOKEEPERS_WIRE),
+    Case("lock-1", "free lock", systems=ON_ZOOKEEPERS_WIRE),
+    Case("lock-8", "lock, 8 contenders", systems=ON_ZOOKEEPERS_WIRE),
+)
+"""The blocking client on coord, and kazoo on ZooKeeper."""
+APPLICATION: Final = (ONE_SESSION, *PYTHON_LOADS)
 TAKEOVER: Final = Case("takeover", "kill -9 of a lock's holder", systems=("zookeeper", "coord"))
 FAILOVERS: Final = (
     Case("failover-kill", "kill -9 of the leader", systems=PUBLISHED_SYSTEMS),
@@ -114,13 +123,16 @@ READ_LOADS: Final = (
 """Each load without and with ``zookeeper.linearizable_reads``, so that one run measures both."""
 WITH_LINEARIZABLE_READS: Final = READ_LOADS[1::2]
 READS: Final = (STALE_READS, *READ_LOADS)
-CASES: Final = (*LOADS, LOCK, TAKEOVER, *PROBES, *ON_LARGE_TREE, *READS, *SLOW_LEADER)
+GENERATED_LOADS: Final = (*LOADS, ONE_SESSION, *READ_LOADS)
+"""All short cases that the load generator drives."""
+CASES: Final = (*LOADS, *APPLICATION, TAKEOVER, *PROBES, *ON_LARGE_TREE, *READS, *SLOW_LEADER)
 NAMES: Final = tuple(case.name for case in CASES)
 GROUPS: Final = {
     "published": (
-        *("get-64x1", "set-1x1", "multi-64x1", LOCK.name, TAKEOVER.name),
+        *("get-64x1", "set-1x1", "multi-64x1", TAKEOVER.name),
         *(case.name for case in ON_LARGE_TREE if case.name != "failover-stop"),
     ),
+    "application": tuple(case.name for case in APPLICATION),
     "reads": tuple(case.name for case in READS),
     "slow-leader": tuple(case.name for case in SLOW_LEADER),
     "loads": tuple(case.name for case in LOADS),
@@ -189,7 +201,10 @@ METRICS: Final = (
     Metric(TAKEOVER.name, "tuned_s", "takeover, tuned", "s", 0, False),
     _delay("long-session", "50,000 ephemerals end"),
     _delay("long-multi", "multi of 20,000 sets"),
-    _rate(LOCK.name, LOCK.label, 1.5),
+    *(
+        _rate(case.name, case.label, target)
+        for case, target in zip(APPLICATION, (1.5, 1.0, 1.2, 1.5), strict=True)
+    ),
     _rate("set-64x1", "set, 64 × 1", 1.5),
     _rate("set-256x1", "set, 256 × 1", 1.6),
     _rate("set-16x16", "set, 16 × 16", 2.2),

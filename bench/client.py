@@ -1,14 +1,15 @@
 """Compare the blocking client on coord with kazoo on ZooKeeper, and print a Markdown table.
 
 Both clusters have three servers and are warmed up with every case. The systems then take turns.
-A single client connects to a follower, as most clients do. Contenders are threads of this process,
-each with its own session, spread over the servers. A lock operation is one acquire and one release.
+A single client connects to a follower, as most clients do.
+For locks and for threads that share a client, run `python -m bench.run --case application`.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import statistics
 import sys
 import tempfile
@@ -41,15 +42,16 @@ class Case(NamedTuple):
     title: str
     operation: str
     clients: int
+    threads_per_client: int = 1
 
 
-CONTENDED_LOCK: Final = Case("lock, 8 contenders", "lock", 8)
+APPLICATION: Final = {
+    "threads-16": Case("16 threads on one client", "get and set", 1, 16),
+    "lock-1": Case("free lock", "lock", 1),
+    "lock-8": Case("lock, 8 contenders", "lock", 8),
+}
 """Measured by ``bench.run``, with this module's clients."""
-CASES: Final = (
-    Case("get", "get", 1),
-    Case("set", "set", 1),
-    Case("uncontended lock", "lock", 1),
-)
+CASES: Final = (Case("get", "get", 1), Case("set", "set", 1))
 
 
 def connected(servers: Servers, number: int) -> contextlib.AbstractContextManager[Any]:
@@ -69,12 +71,18 @@ def kazoo_session(host: str) -> Iterator[Any]:
             kazoo.stop()
 
 
-def operation_of(client: Any, name: str) -> Operation:
-    """The call that a case repeats."""
+def operation_of(client: Any, name: str, thread: int) -> Operation:
+    """The call that one of the client's threads repeats."""
     if name == "get":
         return partial(client.get, "/value")
     if name == "set":
         return partial(client.set, "/value", VALUE)
+    if name == "get and set":
+        path = f"/value-{thread}"
+        if not client.exists(path):
+            client.create(path)
+        calls = itertools.cycle([partial(client.set, path, VALUE), partial(client.get, path)])
+        return lambda: next(calls)()  # noqa: PLW0108 - each call takes the next operation
     lock = client.Lock("/lock") if isinstance(client, KazooClient) else client.lock("/lock")
 
     def acquire_and_release() -> None:
@@ -85,14 +93,14 @@ def operation_of(client: Any, name: str) -> Operation:
 
 
 def measure(servers: Servers, case: Case, seconds: float) -> float:
-    """Operations per second, summed over the case's clients."""
-    leader = servers.require_leader()
+    """Operations per second, summed over the case's threads."""
+    leader, each = servers.require_leader(), case.threads_per_client
     # The clients close first, which wakes the threads that still wait after a failure.
-    with ThreadPoolExecutor(case.clients) as threads, contextlib.ExitStack() as stack:
+    with ThreadPoolExecutor(case.clients * each) as threads, contextlib.ExitStack() as stack:
         operations = []
         for index in range(case.clients):
             client = stack.enter_context(connected(servers, (leader + 1 + index) % servers.count))
-            operations.append(operation_of(client, case.operation))
+            operations += [operation_of(client, case.operation, thread) for thread in range(each)]
         began_s = time.perf_counter()
         count = sum(threads.map(partial(_repeat, until_s=began_s + seconds), operations))
         return count / (time.perf_counter() - began_s)
@@ -117,7 +125,7 @@ def warm_up(servers: Servers, seconds: float) -> None:
                 until_s = time.perf_counter() + seconds / 2 / servers.count
                 _repeat(partial(_pipeline, client), until_s)
     share = 1 / 2 if isinstance(servers, ZooKeeper) else 1 / 10
-    cases = (*CASES, CONTENDED_LOCK)
+    cases = (*CASES, *APPLICATION.values())
     for case in cases:
         measure(servers, case, seconds * share / len(cases))
 

@@ -15,11 +15,13 @@ from typing import Final
 
 from bench import client, costs, long_commands, probes, slow_leader, stale_reads, takeover
 from bench.cases import (
+    APPLICATION,
     CASES,
     FAILOVERS,
     LOADS,
-    LOCK,
     ON_LARGE_TREE,
+    ONE_SESSION,
+    PYTHON_LOADS,
     READ_LOADS,
     READ_PATTERNS,
     SLOW_LEADER,
@@ -48,7 +50,7 @@ WARMUP_S: Final = 3
 FILL_KEYS_PER_S: Final = 12_000
 PAUSE_S: Final = 0.25
 """Estimated time between two loads, to connect and to wait for background work."""
-LOCK_S: Final = 2.0
+PYTHON_LOAD_S: Final = 2.0
 FAILOVER_S: Final = 5.0
 ZOOKEEPER_FAILOVER_S: Final = {"failover-kill": 8.0, "failover-stop": 17.0}
 
@@ -62,7 +64,7 @@ class Scale:
     warmup: float = 0.2
     jvm_warmup: int = 20
     probe_rounds: int = 3
-    """Of the cases other than loads and the lock, which take much longer."""
+    """Of the cases other than short loads and Python clients, which take much longer."""
     keys: int = 10_000
     sessions: int = 5_000
     fan_out_rounds: int = 7
@@ -188,7 +190,7 @@ def _slow_leader_block(scale: Scale, number: int, system: str, case: Case) -> Bl
 
 
 def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
-    loads = [case for case in cases if case in (*LOADS, LOCK)]
+    loads = [case for case in cases if case in (*LOADS, *APPLICATION)]
     others = [case for case in cases if case.name in ("sessions", "fanout", TAKEOVER.name)]
     block = [
         _warmup(scale, system, scale.jvm_warmup if system == "zookeeper" else WARMUP_S)
@@ -202,9 +204,9 @@ def _shared_block(scale: Scale, systems: list[str], cases: list[Case]) -> Block:
                 Trial(None, it, case.name, fill_s, fill) for it in systems if it in case.systems
             ]
     # The JVM also has to compile the code that only some loads use.
-    if LOCK in loads and "zookeeper" in systems:
+    if set(PYTHON_LOADS) & set(loads) and "zookeeper" in systems:
         seconds = scale.jvm_warmup / 2
-        block.append(Trial(None, "zookeeper", LOCK.name, seconds, partial(_warm_lock, seconds)))
+        block.append(Trial(None, "zookeeper", "kazoo", seconds, partial(_warm_kazoo, seconds)))
     block += [replace(trial, round=None) for trial in _round(scale, 0, systems, loads)]
     for count, members in ((scale.rounds, loads), (scale.probe_rounds, others)):
         for number in range(count):
@@ -234,9 +236,13 @@ def _round(scale: Scale, number: int, systems: list[str], cases: list[Case]) -> 
             if case in LOADS:
                 run = partial(_load, scale, number, case, WIRES[system])
                 yield Trial(number, system, case.name, lasts_s, run)
-            elif case in READ_LOADS:
+            elif case in PYTHON_LOADS:
+                run = partial(_python_load, case)
+                yield Trial(number, system, case.name, PYTHON_LOAD_S + PAUSE_S, run)
+            elif case in (ONE_SESSION, *READ_LOADS):
                 kind = LINEARIZABLE[system] if case in WITH_LINEARIZABLE_READS else None
-                yield Trial(number, system, case.name, lasts_s, partial(_read, scale, case), kind)
+                run = partial(_load_on_follower, scale, case)
+                yield Trial(number, system, case.name, lasts_s, run, kind)
             elif case in FAILOVERS:
                 yield from _failover_trials(scale, number, case, system)
             else:
@@ -259,13 +265,13 @@ def warm_up(scale: Scale, seconds: int, servers: Servers) -> Figures:
     )  # fmt: skip
 
 
-def _warm_lock(seconds: float, servers: Servers) -> Figures:
+def _warm_kazoo(seconds: float, servers: Servers) -> Figures:
     client.warm_up(servers, seconds)
     return {}
 
 
-def _lock(servers: Servers) -> Figures:
-    return {"ops_s": client.measure(servers, client.CONTENDED_LOCK, LOCK_S)}
+def _python_load(case: Case, servers: Servers) -> Figures:
+    return {"ops_s": client.measure(servers, client.APPLICATION[case.name], PYTHON_LOAD_S)}
 
 
 def _fill(case: Case, count: int, servers: Servers) -> Figures:
@@ -283,8 +289,8 @@ def _load(scale: Scale, number: int, case: Case, wire: str, servers: Servers) ->
     return figures
 
 
-def _read(scale: Scale, case: Case, servers: Servers) -> Figures:
-    """A lone client uses a follower, where a linearizable read has the longest way."""
+def _load_on_follower(scale: Scale, case: Case, servers: Servers) -> Figures:
+    """A lone client uses a follower, where writes and linearizable reads have the longest way."""
     return measure_load(servers, "zookeeper", case.arguments, scale, first=servers.follower())
 
 
@@ -316,7 +322,6 @@ def _probe_trial(scale: Scale, number: int, case: Case, system: str) -> Trial:
         "sessions": (4, lambda it: probes.sessions(it, wire, scale.sessions)),
         "fanout": (8, lambda it: probes.fan_out(it, wire, scale.sessions, scale.fan_out_rounds)),
         "memory": (22, lambda it: probes.memory(it, wire, scale.nodes)),
-        LOCK.name: (LOCK_S + PAUSE_S, _lock),
         TAKEOVER.name: (takeover.SESSION_S + 3, takeover.measure),
         "restart": (
             keys / FILL_KEYS_PER_S + scale.restart_seconds + 4,

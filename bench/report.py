@@ -11,19 +11,18 @@ from bench import charts
 from bench import results as found
 from bench.cases import (
     BUILDS,
+    GENERATED_LOADS,
     GROUPS,
     LABELS,
-    LOADS,
-    LOCK,
     ON_LARGE_TREE,
-    READ_LOADS,
+    PYTHON_LOADS,
     STALE_READS,
     SYSTEMS,
     TAKEOVER,
     Metric,
 )
 from bench.costs import LIGHT_SETS_PER_S
-from bench.plan import LOCK_S
+from bench.plan import PYTHON_LOAD_S
 from bench.results import Record, Results, Row, Summary
 
 ROOT: Final = Path(__file__).resolve().parents[1]
@@ -108,7 +107,7 @@ def detail(results: Results) -> list[list[str]]:
         "other clusters CPU %": ("others_busy", 100.0),
     }
     lines = [["case", "system", *columns]]
-    for case in (*LOADS, *READ_LOADS):
+    for case in GENERATED_LOADS:
         metrics = [Metric(case.name, name, "", "", scale=scale) for name, scale in columns.values()]
         for system in SYSTEMS:
             summaries = [found.summary(results["records"], metric, system) for metric in metrics]
@@ -146,7 +145,7 @@ def remarks(results: Results) -> list[str]:
         lines.append("The compiled build was made from a different revision of the sources.")
     if failures := found.failed(results):
         lines.append(f"Trials that failed and have no result: {_listed(failures)}.")
-    loads = {"sustained", "light", *(case.name for case in (*LOADS, *READ_LOADS))}
+    loads = {"sustained", "light", *(case.name for case in GENERATED_LOADS)}
     if errors := [one for one in records if one["case"] in loads and one["figures"].get("errors")]:
         lines.append(f"Trials in which some requests failed: {_listed(errors)}.")
     light = [one for one in records if one["case"] == "light" and one["figures"]]
@@ -168,7 +167,7 @@ def hardware(machine: dict[str, str]) -> str:
 def _settings(results: Results) -> list[str]:
     scale, records = results["scale"], results["records"]
     cases = {record["case"] for record in records}
-    loads = {case.name for case in (*LOADS, *READ_LOADS)}
+    loads = {case.name for case in GENERATED_LOADS}
     lines = []
     if cases & {case.name for case in ON_LARGE_TREE}:
         parts = {
@@ -193,11 +192,12 @@ def _settings(results: Results) -> list[str]:
         lines.append("Stale reads: {stale_samples:,} reads per row and round.")
     if cases & set(GROUPS["slow-leader"]):
         lines.append("The leader stays slow for {slow_seconds:g} s, which limits every figure.")
-    others = " of the other cases" if cases & {*loads, LOCK.name} else ""
+    python = {case.name for case in PYTHON_LOADS}
+    others = " of the other cases" if cases & (loads | python) else ""
     counts = (
         (cases & loads, "Rounds of the short loads: {rounds}."),
-        (LOCK.name in cases, f"Rounds of the lock, {LOCK_S:g} s each: {{rounds}}."),
-        (cases - loads - {LOCK.name}, f"Rounds{others}: {{probe_rounds}}."),
+        (cases & python, f"Rounds of the Python clients, {PYTHON_LOAD_S:g} s each: {{rounds}}."),
+        (cases - loads - python, f"Rounds{others}: {{probe_rounds}}."),
         (any(it.startswith("failover") for it in cases), "Failovers per cell: {failovers}."),
         (any(it["system"] == "zookeeper" for it in records), "JVM warm-up: {jvm_warmup} s."),
     )

@@ -6,7 +6,7 @@ Each system runs as a local three-server cluster. The systems alternate, and eve
     python -m bench.run --quick       one short round, printed only
     python -m bench.run --check FILE  compare a second run, saved with --json, with the page
     python -m bench.run --system zookeeper coord --case set-64x1 get-64x1
-    python -m bench.run --case reads --docs    rewrite only that section; likewise slow-leader
+    python -m bench.run --case reads --docs    rewrite one section; also application, slow-leader
 
 Systems: coord is the default build, coord-compiled is the output of `make compile`, and
 coord-native is the default build over the native protocol instead of ZooKeeper's.
@@ -40,20 +40,20 @@ PORT: Final = 23_181
 PROFILE_S: Final = 5
 DESCRIPTORS: Final = 20_000
 RESULTS: Final = Path(__file__).resolve().parent / "results"
+OWN_SECTIONS: Final = ("application", "reads", "slow-leader")
 SECTIONS: Final[tuple[tuple[str, set[str], Callable[[results.Results], list[Path]]], ...]] = (
     (
         "performance.json",
-        set(NAMES) - {*GROUPS["reads"], *GROUPS["slow-leader"]},
+        set(NAMES) - {name for group in OWN_SECTIONS for name in GROUPS[group]},
         report.write_docs,
     ),
-    ("reads.json", set(GROUPS["reads"]), partial(report.write_section, "reads")),
-    ("slow-leader.json", set(GROUPS["slow-leader"]), partial(report.write_section, "slow-leader")),
+    *((f"{it}.json", set(GROUPS[it]), partial(report.write_section, it)) for it in OWN_SECTIONS),
 )
 """The parts of the page that a run can replace, each with its file, its cases and its writer."""
-DEFAULT_GROUPS: Final = ("published", "reads", "slow-leader")
+DEFAULT_GROUPS: Final = ("published", *OWN_SECTIONS)
 RUNS: Final = report.ROOT / "build" / "bench"
 SCALE_OPTIONS: Final = {
-    "rounds": "rounds of the short loads and the lock",
+    "rounds": "rounds of the short loads and the Python clients",
     "seconds": "measured seconds per short load",
     "warmup": "unmeasured seconds before each load",
     "jvm_warmup": "seconds of warm-up for ZooKeeper before its first load",

@@ -277,6 +277,9 @@ def test_targets_are_those_of_the_project() -> None:
         "restart.restart_s": 5,
         "long-session.write_gap_max_ms": 2.0,
         "long-multi.write_gap_max_ms": 2.0,
+        "mixed-1x64.ops_s": 1.5,
+        "threads-16.ops_s": 1.0,
+        "lock-1.ops_s": 1.2,
         "lock-8.ops_s": 1.5,
         "set-64x1.ops_s": 1.5,
         "set-256x1.ops_s": 1.6,
@@ -448,6 +451,18 @@ def test_a_run_replaces_only_the_sections_that_it_measured(tmp_path, page) -> No
     run.publish(outcome(record("coord", 300)))
     assert parts()[0] != comparison
     assert parts()[1] == published
+
+
+def test_what_an_application_does_is_published_alone_and_with_ratios(tmp_path, page):
+    (block,) = plan(Scale(), ["zookeeper", "coord"], list(GROUPS["application"]))
+    rates = {"zookeeper": 100, "coord": 300}
+    trials = [it for it in block if it.round == 0]
+
+    run.publish(outcome(*(record(it.system, rates[it.system], case=it.case) for it in trials)))
+
+    _, section, _ = re.split(r"<!-- \w+: application -->", page.read_text(encoding="utf-8"))
+    assert section.count("| ops/s ↑ | 100 | 300 | 3.00× |\n") == len(GROUPS["application"])
+    assert [path.name for path in tmp_path.glob("*.json")] == ["application.json"]
 
 
 def test_the_reads_are_published_alone_and_without_ratios(tmp_path, page):
