@@ -307,6 +307,10 @@ class SyncClient:
         if self._ending is not None:
             self._ending.leave_block(error)
 
+    def _write(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+        background, inner = self._started()
+        return background.run(background.grouped(partial(work, inner), is_write=True))
+
     def _started(self) -> tuple[Background, Client]:
         background, inner = self._background, self._inner
         if not self._is_open or background is None or inner is None:
@@ -414,9 +418,8 @@ class SyncClient:
         Raises CompactedError if the history does not reach back that far.
         """
         background, inner = self._started()
-        return background.request(
-            inner.get(path, revision=revision, level=level, timeout_s=timeout_s)
-        )
+        start = partial(inner.get, path, revision=revision, level=level, timeout_s=timeout_s)
+        return background.request(background.grouped(start, is_write=False))
 
     def exists(
         self,
@@ -427,7 +430,8 @@ class SyncClient:
     ) -> Stat | None:
         """Return a znode's stat, or None if it does not exist."""
         background, inner = self._started()
-        return background.request(inner.exists(path, level=level, timeout_s=timeout_s))
+        start = partial(inner.exists, path, level=level, timeout_s=timeout_s)
+        return background.request(background.grouped(start, is_write=False))
 
     def children(
         self,
@@ -437,7 +441,9 @@ class SyncClient:
         timeout_s: float | None = None,
     ) -> list[str]:
         """Return the sorted names of a znode's children at one revision. Raises NoNodeError."""
-        return self.call(lambda inner: inner.children(path, level=level, timeout_s=timeout_s))
+        background, inner = self._started()
+        start = partial(inner.children, path, level=level, timeout_s=timeout_s)
+        return background.run(background.grouped(start, is_write=False))
 
     def get_acl(
         self,
@@ -470,7 +476,7 @@ class SyncClient:
         ``default_acl``, or OPEN. The TTL modes need ``ttl_s``. Raises NodeExistsError, NoNodeError
         (missing parent) or NoChildrenForEphemeralsError.
         """
-        return self.call(
+        return self._write(
             lambda inner: inner.create(
                 path,
                 data,
@@ -490,7 +496,8 @@ class SyncClient:
         Returns the new stat. Raises NoNodeError or BadVersionError.
         """
         background, inner = self._started()
-        return background.request(inner.set(path, data, version=version, timeout_s=timeout_s))
+        start = partial(inner.set, path, data, version=version, timeout_s=timeout_s)
+        return background.request(background.grouped(start, is_write=True))
 
     def put(
         self,
@@ -504,7 +511,7 @@ class SyncClient:
 
         Raises NoNodeError if the parent is missing, unless ``make_parents`` is true.
         """
-        return self.call(
+        return self._write(
             lambda inner: inner.put(path, data, make_parents=make_parents, timeout_s=timeout_s)
         )
 
@@ -559,7 +566,7 @@ class SyncClient:
 
         ``recursive`` first deletes its descendants in batches, which is not atomic.
         """
-        return self.call(
+        return self._write(
             lambda inner: inner.delete(
                 path, version=version, recursive=recursive, timeout_s=timeout_s
             )

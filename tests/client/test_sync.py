@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import queue
 import signal
@@ -13,6 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -162,6 +164,57 @@ def test_many_threads_share_a_client(client: SyncClient) -> None:
         paths = list(pool.map(lambda _: client.create("/q/n-", mode=mode).path, range(200)))
 
     assert sorted(paths) == [f"/q/n-{number:010}" for number in range(200)]
+
+
+@contextlib.contextmanager
+def busy_loop(client, on_call):
+    """Stall the client's event loop. A thread runs ``on_call`` when it has passed a call to it."""
+    loop, gate = client.read(lambda _: asyncio.get_running_loop()), threading.Barrier(2, timeout=30)
+    submit = loop.call_soon_threadsafe
+    submit(lambda: (gate.wait(), gate.wait()))
+    gate.wait()
+    try:
+        with mock.patch.object(loop, "call_soon_threadsafe", lambda it: (submit(it), on_call())):
+            yield
+    finally:
+        gate.wait()
+
+
+@pytest.mark.parametrize(
+    ("write", "count_writes"),
+    [
+        (lambda it: it.set("/a", b"1"), lambda it: it.exists("/a").version),
+        (
+            lambda it: it.create("/a/n", mode=CreateMode.PERSISTENT_SEQUENTIAL),
+            lambda it: len(it.children("/a")),
+        ),
+    ],
+    ids=["set", "create"],
+)
+def test_reads_of_other_threads_do_not_separate_concurrent_writes(client, write, count_writes):
+    """Each read between two writes would cost the server another commit."""
+    client.create("/a")
+    submitted, calls = threading.Semaphore(0), []
+    with ThreadPoolExecutor(8) as threads, busy_loop(client, submitted.release):
+        for call in [write, count_writes] * 4:
+            calls.append(threads.submit(call, client))
+            assert submitted.acquire(timeout=30)
+
+    assert {read.result() for read in calls[1::2]} <= {0, 4}
+    assert count_writes(client) == 4
+
+
+@pytest.mark.parametrize("follows_read", [False, True])
+def test_interrupted_write_that_was_not_sent_is_withdrawn(client, follows_read):
+    client.create("/a")
+    client.set("/a", b"1")
+    if follows_read:
+        client.get("/a")
+    interrupt_once = mock.Mock(side_effect=[KeyboardInterrupt, None])
+    with busy_loop(client, interrupt_once), pytest.raises(KeyboardInterrupt):
+        client.set("/a", b"2")
+
+    assert client.set("/a", b"3").version == 2
 
 
 def test_works_inside_a_running_loop(client: SyncClient) -> None:

@@ -8,7 +8,7 @@ import contextvars
 import queue
 import threading
 from _queue import SimpleQueue  # gevent and eventlet replace the one in queue.
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -88,7 +88,10 @@ class _Request(Generic[T]):
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
             self.outcome.put(error)
         else:
-            reply.add_done_callback(self.begin)
+            if reply is None:  # From sleep(0). If abandoned meanwhile, the next step only fails.
+                asyncio.get_running_loop().call_soon(self.begin)
+            else:
+                reply.add_done_callback(self.begin)
 
     def abandon(self) -> None:
         """The caller was interrupted: withdraw the request if it has not been sent."""
@@ -164,6 +167,8 @@ class Background:
         self.waits = Waits()
         """Those of the client, once that exists."""
         self._has_blocked_a_loop = False
+        self._was_write = False
+        """Whether the last operation that :meth:`grouped` started was a write."""
         self._current_thread: Callable[[], int] = original("_thread", "get_ident")
         # A patched selector belongs to the thread that creates it, so the thread makes the loop.
         started: SimpleQueue[tuple[asyncio.AbstractEventLoop, int] | Exception] = SimpleQueue()
@@ -205,7 +210,7 @@ class Background:
             self.last_call = object()
 
     def request(self, work: Coroutine[Any, Any, T]) -> T:
-        """A faster :meth:`run` for ``work`` that awaits nothing but the client's replies.
+        """A faster :meth:`run` for ``work`` that awaits nothing but replies and ``sleep(0)``.
 
         It has no task, so it cannot use ``asyncio.timeout`` and only closing the client ends it.
         """
@@ -214,6 +219,18 @@ class Background:
             return self._wait(work, _Request(work, self._mailbox))
         finally:
             self.last_call = object()
+
+    async def grouped(self, start: Callable[[], Awaitable[T]], *, is_write: bool) -> T:
+        """Await ``start()``, one loop iteration later if it would end a run of reads or of writes.
+
+        A server commits consecutive writes together, but a read between them costs another commit.
+        Calls that block different threads have no order, so delaying one is as if its thread had
+        been scheduled later. Greenlets do run in a predictable order, and they keep it.
+        """
+        if is_write != self._was_write and self._mailbox is None:
+            await asyncio.sleep(0)
+        self._was_write = is_write
+        return await start()
 
     def _wait(self, work: Coroutine[Any, Any, T], call: _Call[T] | _Request[T]) -> T:
         try:
