@@ -19,11 +19,11 @@ import errno
 import os
 import shutil
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NoReturn
 
 from coord.model.errors import ForeignDataError, StorageError
 from coord.model.safe_advice import FREE_SPACE
@@ -34,6 +34,7 @@ from coord.store.datadir.lock import LOCK_FILE, DirectoryLock
 from coord.store.datadir.open import LOG
 from coord.store.datadir.origin import ORIGIN_FILE
 from coord.store.engine.durability import sync_directory
+from coord.store.engine.file_system import is_same_mount
 from coord.store.engine.lmdb_kv import DATA_FILE
 from coord.store.recovery.space import RESERVE_FILE
 
@@ -116,9 +117,36 @@ def changing(directory: Path, *, strict: bool = False) -> Iterator[None]:
         raise StorageError(f"{error.filename or directory}: {error.strerror}{advice}") from error
 
 
+def require_movable(directory: Path, paths: Iterable[Path]) -> None:
+    """Raise StorageError unless renames can take ``paths`` to quarantine intact. Raises OSError."""
+
+    def refuse(path: Path, problem: str) -> NoReturn:
+        raise StorageError(
+            f"{path}: {problem}, so the data cannot be set aside. Nothing was moved. Replace the"
+            " mount or link with a plain copy of its contents, and run the command again"
+        )
+
+    quarantine = directory / QUARANTINE
+    if os.path.lexists(quarantine) and not quarantine.is_dir():
+        refuse(quarantine, "is not a directory")
+    for path in paths:
+        is_link = path.is_symlink()
+        if is_link and not (path.readlink().is_absolute() and path.exists()):
+            refuse(path, "is a relative or broken symbolic link")
+        # A link moves without its target, which can therefore be on any mount.
+        for part in (quarantine, path.parent) if is_link else (quarantine, path.parent, path):
+            if part.exists() and not is_same_mount(part, directory):
+                refuse(part, "is on another mount than the data directory")
+
+
+def _require_parts_movable(directory: Path) -> None:
+    # Unlike ``glob``, this finds broken links, which would be in the way of restored files.
+    require_movable(directory, [it for it in directory.iterdir() if any(map(it.match, _PARTS))])
+
+
 def set_aside(directory: Path) -> Path | None:
     """Move the data to quarantine and return its new path, or None if there is no data. The caller
-    must hold the lock. Raises OSError."""
+    must hold the lock. Raises OSError, StorageError."""
     earlier = finish(directory)
     if not _find(directory, _PARTS):
         return earlier
@@ -131,7 +159,9 @@ def set_aside(directory: Path) -> Path | None:
 @contextmanager
 def replacement(directory: Path) -> Iterator[Path]:
     """Yield an empty directory to fill. Call ``finish`` before, and again afterwards to put the new
-    files in the place of the present data. The caller must hold the lock. Raises OSError."""
+    files in the place of the present data. The caller must hold the lock. Raises OSError, or
+    StorageError if that data cannot be moved."""
+    _require_parts_movable(directory)
     draft = directory / _DRAFT
     # The disk may be full. The server allocates the reserve again when it starts.
     (directory / RESERVE_FILE).unlink(missing_ok=True)
@@ -155,6 +185,7 @@ def finish(directory: Path) -> Path | None:
         return None
     waiting, arriving = work / _WAITING, work / _ARRIVING
     if waiting.exists():
+        _require_parts_movable(directory)  # Release 0.6.0 began a change without this check.
         _move(_find(directory, _PARTS), work)
         _move([waiting], work, _ARRIVING)
     if arriving.exists():

@@ -141,8 +141,9 @@ def _keep_one_snapshot(store: MemberStore) -> None:
 
 def _copy_log(log: Path) -> None:
     """Replace the log's LMDB file by a copy that has the same records and no free pages."""
-    # If a crash leaves the directory ``fresh`` behind, the server removes it at startup.
-    fresh = log.with_name(log.name + ".new")
+    # If a crash leaves the directory ``fresh`` behind, the server removes it at startup. It is
+    # inside the log's directory, which may be a mount of its own.
+    fresh = log / f"{LOG}.new"
     copy = fresh / DATA_FILE
     fresh.mkdir(modes.SUBDIRECTORY)
     try:

@@ -61,7 +61,7 @@ def require_finished(directory: Path) -> None:
 def remove_leftovers(directory: Path) -> None:
     """Remove unfinished files. This runs before the log is opened, because opening the log may need
     the disk space."""
-    for path in directory.glob("*.new"):
+    for path in (*directory.glob("*.new"), *directory.glob("log/*.new")):
         shutil.rmtree(path, ignore_errors=True)
     for path in (directory / SNAPSHOTS).glob("*" + _DRAFT):
         _remove(path)

@@ -181,6 +181,7 @@ class DirectoryDoctor:
                 destination = aside.set_aside(self._directory)
                 assert destination is not None, "the directory held data"
                 return destination
+            aside.require_movable(self._directory, [it.path for it in diagnosis.damaged])
             destination = aside.new_place(self._directory)
             destination.mkdir(modes.SUBDIRECTORY)
             for finding in diagnosis.damaged:

@@ -49,11 +49,25 @@ def syncs_direct_writes(directory: Path) -> bool:
 
 def kind_of(directory: Path, mounts: Path = MOUNTS) -> str | None:
     """Type of the file system that holds ``directory``; None if unknown."""
+    found = _mount_of(directory, mounts)
+    return found[1] if found else None
+
+
+def is_same_mount(one: Path, other: Path) -> bool:
+    """Whether both paths lead to one mount. A rename cannot leave a mount, even for a bind mount of
+    the same device. Raises OSError."""
+    if found := _mount_of(one, MOUNTS):
+        return found == _mount_of(other, MOUNTS)
+    return one.stat().st_dev == other.stat().st_dev
+
+
+def _mount_of(path: Path, mounts: Path) -> tuple[str, str] | None:
+    """The mount point and type of the file system that holds ``path``."""
     try:
         lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
     except OSError:
         return None
-    real_path = os.path.realpath(directory)
+    real_path = os.path.realpath(path)
     best, found = -1, None
     for line in lines:
         fields, _, tail = line.partition(" - ")
@@ -61,7 +75,7 @@ def kind_of(directory: Path, mounts: Path = MOUNTS) -> str | None:
         holds = real_path == point or real_path.startswith(point.rstrip("/") + "/")
         # A later mount on the same mount point hides the earlier one.
         if holds and len(point) >= best:
-            best, found = len(point), tail.split(" ")[0]
+            best, found = len(point), (point, tail.split(" ")[0])
     return found
 
 
