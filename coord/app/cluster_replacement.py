@@ -4,19 +4,25 @@ The server connects to its former peers, so that a peer with an empty data direc
 instead of bootstrapping. On its first start, it serves only after no other cluster has been able to
 grant locks at those peers' addresses for one session timeout. Until then, a client may still be
 using such a lock.
+
+If it finds such a cluster, the restore may be a mistaken attempt to repair one server. Silence then
+proves nothing, because that cluster's servers may only be restarting. The server records them, and
+waits until all have given up their data, or the operator confirms the restore by repeating it in
+place. A minority of the former voters does not count: that is what a lost majority leaves behind.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from coord.app import wiring
 from coord.model.errors import StorageError
-from coord.model.safe_advice import rejoin_empty
+from coord.model.safe_advice import UNCONFIRMED_SUFFIX, rejoin_empty
+from coord.model.text import servers_listed
 from coord.node.peers.bootstrap import Wait
 from coord.raft.types import NodeId
 from coord.store.datadir import former_cluster
@@ -43,8 +49,8 @@ def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
     """Why serving now could give a lock two holders; empty if no reason is known."""
     if has_quorum(former, clusters):
         return (
-            f"not serving: a majority of the former cluster {former.cluster} is still running."
-            " Keep using that cluster, or stop all its servers"
+            "not serving: this server was restored, but a majority of the former cluster"
+            f" {former.cluster} is still running{UNCONFIRMED_SUFFIX}"
         )
     # The size of any other cluster is unknown, so one of its servers counts as a majority.
     others = ", ".join(
@@ -59,8 +65,8 @@ def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
             " serve. For each server of the cluster that you give up, " + rejoin_empty()
         )
     return others and (
-        f"not serving: former peers run another cluster ({others}). Stop them, and this server will"
-        f" serve. Before you start one of them again, {rejoin_empty()}"
+        f"not serving: former peers run another cluster ({others}), and this server was restored"
+        + UNCONFIRMED_SUFFIX
     )
 
 
@@ -71,6 +77,7 @@ class ClusterReplacement:
         self._config = config
         self._former = former
         self._transport = transport
+        self._linked: set[NodeId] = set()
         configured = {NodeId(member.id): member.peer for member in config.cluster.initial}
         addresses = {config.node.advertise_peer, *configured.values()}
         self._is_elsewhere = addresses.isdisjoint(former.peers.values())
@@ -94,6 +101,9 @@ class ClusterReplacement:
                 self._transport.invite({})
                 break
             problem = conflict(former, clusters)
+            if problem and former.cluster:
+                await self._record_running(clusters)
+            problem = problem or self._earlier_conflict()
             if problem:
                 deadline_s = now() + quiet_s
             elif now() >= deadline_s:
@@ -115,8 +125,28 @@ class ClusterReplacement:
                 except StorageError as error:
                     log.warning("cannot update the list of former peers: %s", error)
 
+    async def _record_running(self, peers: Iterable[NodeId]) -> None:
+        seen = tuple(sorted({*self._former.seen_running, *peers}))
+        if seen != self._former.seen_running:
+            await self._write(replace(self._former, seen_running=seen))
+
+    def _earlier_conflict(self) -> str:
+        """A peer accepts this server's connection only if it has no other cluster's data. All must
+        do so at once, because one that was empty earlier may have rejoined its cluster."""
+        holders = sorted(set(self._former.seen_running) - self._linked)
+        if not holders:
+            return ""
+        return (
+            "not serving: this server was restored, but has since seen the former cluster running,"
+            f" so {servers_listed(holders)} may hold newer data{UNCONFIRMED_SUFFIX}"
+        )
+
     async def _record(self) -> None:
-        self._former = replace(self._former, peers=self._transport.invited, replaced=True)
+        peers = self._transport.invited
+        await self._write(replace(self._former, peers=peers, replaced=True, seen_running=()))
+
+    async def _write(self, former: FormerCluster) -> None:
+        self._former = former
         await asyncio.to_thread(former_cluster.write, self._config.node.dir, self._former)
 
     def _foreign_clusters(self) -> dict[NodeId, str]:
@@ -126,11 +156,13 @@ class ClusterReplacement:
     def before_input(self) -> None:
         """Do nothing. Only a running node needs to detect that its process was stalled."""
 
-    def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:
-        """Ignored: the transport reports live links again when the node starts."""
+    def on_link_up(self, peer: NodeId, hello: dict[str, Any]) -> None:  # noqa: ARG002
+        """Note the peer. The transport reports live links again when the node starts."""
+        self._linked.add(peer)
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """Ignored, like ``on_link_up``."""
+        """Forget the peer, which may come back with other data."""
+        self._linked.discard(peer)
 
     def on_messages(self, peer: NodeId, incarnation: int, messages: list[Any]) -> None:
         """Ignored: the cluster has no other member yet."""

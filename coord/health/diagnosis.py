@@ -37,7 +37,7 @@ from coord.model.authorization import FIRST_USER
 from coord.model.causes import Cause
 from coord.model.errors import ConfigError
 from coord.model.fault_tolerance import Seat
-from coord.model.safe_advice import RESTORE, rejoin_empty
+from coord.model.safe_advice import RESTORE, UNCONFIRMED_RESTORE, UNCONFIRMED_SUFFIX, rejoin_empty
 from coord.model.text import listed, servers_listed
 
 _STARTING_MS: Final = 4_000
@@ -124,6 +124,7 @@ def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagn
     found = _one_cluster(real + down, real, believe_links=believe_links)
     found = _with_refused_clients(found, real)
     found = _with_outsiders(_with_refusals(_with_shared_addresses(found, real), real), real)
+    found = _with_restored(found, real)
     found = _with_duplicates(_with_networks(_with_slow(found, real), real), up)
     # The peers of a server with a revoked certificate see only a connection that fails.
     files = tuple(
@@ -268,6 +269,28 @@ def _with_refusals(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
     )
 
 
+def _with_restored(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
+    """A restored server that refuses to serve looks cut off, but no link needs a repair."""
+    held = [view for view in up if view.waiting.endswith(UNCONFIRMED_SUFFIX)]
+    if not held:
+        return found
+    ids = [view.id for view in held]
+    faults = [it for view in up for it in view.link_faults if it.other_cluster]
+    refusals = [it for it in faults if it.source in ids or it.target in ids]
+    causes = [f"server {view.id}: {view.waiting}" for view in held]
+    explained = {*causes, *(it.describe() for it in refusals), *_remedies(refusals)}
+    advice = [it for it in found.advice if it not in explained] if members_of(up) else []
+    return replace(
+        found,
+        headline=f"{found.headline}; the restore of {servers_listed(ids)} needs a decision",
+        reasons=(
+            *(it.removesuffix(UNCONFIRMED_SUFFIX) for it in causes),
+            *(it for it in found.reasons if it not in explained),
+        ),
+        advice=(*advice, *UNCONFIRMED_RESTORE),
+    )
+
+
 def _with_outsiders(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
     """A server that was started but never added calls itself a follower."""
     ids = {member.id for member in members_of(up)}
@@ -402,7 +425,12 @@ def _several_clusters(up: Sequence[NodeView]) -> Diagnosis:
         healthy=False,
         leader=0,
         headline="these addresses belong to different clusters",
-        reasons=tuple(f"{view.address} belongs to cluster {view.cluster}" for view in up),
+        reasons=tuple(
+            f"{view.address} belongs to cluster {view.cluster}"
+            if view.cluster
+            else f"{view.address}: {view.waiting}"
+            for view in up
+        ),
         advice=(
             "list the servers of only one cluster in --hosts or COORD_HOSTS",
             "to make a server change clusters, ask only the cluster that you keep: "

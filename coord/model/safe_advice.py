@@ -39,3 +39,16 @@ def rejoin_empty(directory: object = "DIR") -> str:
         f"stop that server, move its data aside with `coord set-aside --dir {directory}`, and start"
         " it with --join"
     )
+
+
+UNCONFIRMED_RESTORE: Final = (
+    f"to give up the restored server's data, {rejoin_empty()}",
+    (
+        "to confirm the restore and lose the writes that it lacks, stop all servers, run"
+        " `coord restore DIR --dir DIR --replace` on the restored one, and continue with step 3 of"
+        " 'Restore a cluster' in docs/operations/recovery.md"
+    ),
+)
+"""The two ways out for a restored server that has found a cluster running in its place."""
+UNCONFIRMED_SUFFIX: Final = "".join(f". {it[0].upper()}{it[1:]}" for it in UNCONFIRMED_RESTORE)
+"""The same as sentences, which end that server's reason for waiting."""

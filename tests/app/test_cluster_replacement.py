@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 
-from coord.app.cluster_replacement import conflict
+from coord.app.cluster_replacement import ClusterReplacement, conflict
+from coord.health.status_views import LinkFault
+from coord.model.causes import Cause
+from coord.store.datadir import former_cluster
 from coord.store.datadir.former_cluster import FormerCluster
+from tests.support.client.virtual import fast_in_virtual_time
+
+PEERS = {number: f"h{number}:2281" for number in (1, 2, 3)}
 
 
 @pytest.mark.parametrize(
@@ -30,3 +39,64 @@ def test_a_second_import_does_not_serve():
 
     assert not conflict(imported, {})
     assert "If no client has used that cluster, stop those peers" in conflict(imported, {1: "abc"})
+
+
+class Restored:
+    """Server 3 on a restored directory. It stands in for its own transport."""
+
+    def __init__(self, directory):
+        self.node = SimpleNamespace(dir=directory, advertise_peer=PEERS[3])
+        self.cluster = SimpleNamespace(initial=())
+        former_cluster.write(directory, FormerCluster("old", PEERS, (1, 2, 3), 10_000))
+
+    def invite(self, peers):
+        self.invited = peers
+
+    def start(self, handler):
+        for peer in self.empty:
+            handler.on_link_up(peer, {})
+
+    def link_faults(self):
+        return [LinkFault(3, n, "", "", Cause.OTHER_CLUSTER, it) for n, it in self.running.items()]
+
+    async def serves(self, running, *, empty=(), running_s=60):
+        """Whether it serves within a minute of a start, given the cluster of each peer."""
+        self.running, self.empty = dict(running), empty
+        loop, stop = asyncio.get_running_loop(), asyncio.Event()
+        loop.call_later(running_s, self.running.clear)
+        loop.call_later(60, stop.set)
+        replacement = ClusterReplacement(self, former_cluster.read(self.node.dir), self)
+        await replacement.wait(stop, lambda _: None)
+        return not stop.is_set()
+
+
+@pytest.fixture
+def restored(tmp_path, monkeypatch):
+    async def inline(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", inline)  # Virtual time does not wait for a thread.
+    return Restored(tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("cluster", ["old", "other"])
+@fast_in_virtual_time
+async def test_a_cluster_that_was_seen_blocks_until_all_its_servers_are_empty(restored, cluster):
+    assert not await restored.serves({1: cluster, 2: cluster}, running_s=1)
+    assert not await restored.serves({})
+    assert not await restored.serves({1: cluster}, empty=[2])
+    assert not await restored.serves({}, empty=[1])
+    assert await restored.serves({}, empty=[1, 2])
+    assert await restored.serves({})
+
+
+@fast_in_virtual_time
+async def test_the_survivor_of_a_lost_majority_does_not_hold_up_a_restore(restored):
+    assert await restored.serves({1: "old"})
+
+
+@fast_in_virtual_time
+async def test_a_rehearsal_at_other_addresses_serves(restored):
+    restored.node.advertise_peer = "elsewhere:2281"
+    assert await restored.serves({1: "old", 2: "old"})

@@ -90,6 +90,10 @@ def restore_command(
 
     On the other servers, run `coord set-aside` and `coord serve --join`. Then add them with
     `coord member add`.
+
+    Do not use this to repair one server of a running cluster; see `coord set-aside`. A restored
+    server that finds its former cluster running does not serve. To confirm such a restore, stop
+    that cluster and run `coord restore DIR --dir DIR --replace`.
     """
     from coord.cli.common.backup_input import decompressed, is_export
     from coord.store.datadir.restore import restore
@@ -118,6 +122,8 @@ def restore_command(
         output.note(
             "revisions are now ahead of the clock: later restores need --revision-floor too"
         )
+    for warning in made.warnings:
+        output.note(f"warning: {warning}")
     if as_json:
         output.json_line(_fields(directory, made))
         return

@@ -171,6 +171,7 @@ def _fields(source: Path, found: Examined) -> dict[str, Any]:
         "kind": "directory" if source.is_dir() else "backup",
         "intact": found.is_intact,
         "cluster": diagnosis.cluster_id.hex() or None,
+        "unused_restore_of": found.unused_restore_of or None,
         "node": log.node if log else None,
         "revision": last,
         "term": log.term if log else contents.metadata.term if contents else None,
@@ -219,6 +220,8 @@ def _rows(fields: dict[str, Any]) -> list[tuple[str, object]]:
     rows: list[tuple[str, object]] = []
     if fields["cluster"]:
         rows.append(("cluster", fields["cluster"]))
+    if former := fields["unused_restore_of"]:
+        rows.append(("restored", f"from cluster {former}, and has never served"))
     if fields["node"]:
         rows.append(("server", fields["node"]))
     if fields["revision"] is not None:

@@ -7,7 +7,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from coord.model.commands import END_ALL_SESSIONS
 from coord.model.errors import CorruptionError
+from coord.store.datadir import former_cluster
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, TREE_PREFIX
 from coord.store.datadir.lock import reading
 from coord.store.datadir.open import LOG
@@ -18,7 +20,7 @@ from coord.store.engine.kv import Environment, ReadTxn
 from coord.store.engine.lmdb_kv import open_image, open_reader
 from coord.store.log.raft_log import RaftLog
 from coord.store.log.redo_environment import open_log_reader
-from coord.store.tables.journal_rows import block_key, rows_of
+from coord.store.tables.journal_rows import Row, block_key, rows_of
 from coord.store.tables.schema import CRC_BYTES, Tables, open_tables
 from coord.store.tables.state import load_state
 from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
@@ -54,6 +56,8 @@ class Examined:
     diagnosis: Diagnosis
     contents: Contents | None = None
     log: LogEnd | None = None
+    unused_restore_of: str = ""
+    """The cluster that the directory was restored from, if it has never served since."""
 
     @property
     def is_intact(self) -> bool:
@@ -89,7 +93,8 @@ def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Exami
             elif part.path.suffix == SNAPSHOT_SUFFIX:
                 found.append(_contents(open_image(part.path)))
     newest = max(filter(None, found), key=lambda contents: contents.metadata.index, default=None)
-    return Examined(diagnosis, newest, log)
+    pending = former_cluster.pending(directory)
+    return Examined(diagnosis, newest, log, pending.cluster if pending else "")
 
 
 def _log_end(path: Path) -> LogEnd:
@@ -124,6 +129,12 @@ def _contents(env: Environment) -> Contents:
             )
 
 
+def _is_write(row: Row) -> bool:
+    """Whether the entry changed a znode. A restore, which deletes the ephemeral ones, does not
+    count: it would make an old copy look newer than the data that clients have written since."""
+    return bool(row.wall_ms and (row.tail or row.spilled)) and row.kind != END_ALL_SESSIONS
+
+
 def last_write_ms(txn: ReadTxn, tables: Tables) -> int:
     """The wall-clock time of the write with the highest revision.
 
@@ -132,11 +143,12 @@ def last_write_ms(txn: ReadTxn, tables: Tables) -> int:
     """
     for key, record in txn.scan_back(tables.journal, b""):
         if len(key) == len(block_key(0)):
-            times = [row.wall_ms for row in rows_of(record[CRC_BYTES:]) if row.wall_ms]
+            times = [row.wall_ms for row in rows_of(record[CRC_BYTES:]) if _is_write(row)]
             if times:
                 return times[-1]
     newest = (0, 0)
     for _, record in txn.scan(tables.nodes, b""):
         _crc, _czxid, mzxid, _ctime, mtime, *_ = STAMPED.unpack_from(record)
-        newest = max(newest, (mzxid, mtime))
+        if mtime:  # A change of the members writes /zookeeper/config without a time.
+            newest = max(newest, (mzxid, mtime))
     return newest[1]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -30,6 +31,9 @@ class FormerCluster:
     """Whether the restored server has finished that wait, so that later starts skip it. The wait
     ends early if the former cluster runs at addresses that the new cluster does not use, because
     the new cluster is then a separate copy."""
+    seen_running: tuple[NodeId, ...] = ()
+    """The peers that the restored server has seen in a cluster that could accept writes. They may
+    hold newer data even while they are silent. Releases up to 0.6.0 ignore this field."""
 
 
 def read(directory: Path) -> FormerCluster | None:
@@ -43,6 +47,7 @@ def read(directory: Path) -> FormerCluster | None:
             tuple(NodeId(int(voter)) for voter in plain["voters"]),
             int(plain["session_wait_ms"]),
             bool(plain["replaced"]),
+            tuple(NodeId(int(peer)) for peer in plain.get("seen_running", ())),
         )
     except FileNotFoundError:
         return None
@@ -51,6 +56,15 @@ def read(directory: Path) -> FormerCluster | None:
             f"{path}: cannot be read ({error}). Make sure that no server of the former cluster is"
             " running, then delete the file"
         ) from error
+
+
+def pending(directory: Path) -> FormerCluster | None:
+    """The record of a restored directory that has never served, if it can be read."""
+    with suppress(StorageError):
+        former = read(directory)
+        if former and former.cluster and not former.replaced:
+            return former
+    return None
 
 
 def write(directory: Path, former: FormerCluster) -> None:

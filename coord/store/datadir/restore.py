@@ -14,7 +14,7 @@ from __future__ import annotations
 import glob
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,6 +25,7 @@ from coord.model import commands
 from coord.model.errors import CorruptionError, ForeignDataError, StorageError
 from coord.model.features import LIMITS_LEVEL
 from coord.model.limits import MIB, SESSION_FOLD_ENTRIES
+from coord.model.safe_advice import UNCONFIRMED_SUFFIX
 from coord.raft.types import (
     EntryKind,
     HardState,
@@ -105,6 +106,8 @@ class Restored:
     """The wall-clock time of the source's last write, or 0 if it has none."""
     set_aside: Path | None = None
     """Where the data that the restore has replaced is now."""
+    warnings: tuple[str, ...] = ()
+    """Signs that the restore may be a mistake."""
 
 
 class Scratch(NamedTuple):
@@ -130,6 +133,15 @@ class _Source:
     term: int
     index: int
     session_timeout_ms_max: int
+
+
+class _Occupant(NamedTuple):
+    """The server whose data a restore replaces."""
+
+    node_id: NodeId
+    cluster: str
+    members: Membership
+    pending: former_cluster.FormerCluster | None
 
 
 def restore(
@@ -185,13 +197,17 @@ def restore(
                 )
             finally:
                 shutil.rmtree(scratch.path, ignore_errors=True)
+        occupant = _occupant(directory, is_verified=is_own)
+        if occupant and not is_own and not isolated:
+            former = _in_place_of(occupant, former)
         if not isolated:
             former_cluster.write(target, former)
         make_log(target, member, cluster_id, meta)
         wait_ms = 0 if isolated else former.session_wait_ms
-        return Restored(
+        made = Restored(
             member, cluster_id, found.term, found.index, meta.index, wait_ms, written_ms
         )
+        return replace(made, warnings=tuple(_warnings(occupant, member.id, former)))
 
     if replacing:
         _create(directory)
@@ -279,6 +295,61 @@ def _initial_member(
     incarnation = Incarnation(1 + int.from_bytes(random_bytes(INCARNATION_BYTES), "big"))
     known = members.find(node_id) or Member(node_id, incarnation)
     return Member(node_id, incarnation, peer=known.peer, client=known.client, http=known.http)
+
+
+# --- what the restore replaces ----------------------------------------------------------------
+
+
+def _occupant(directory: Path, *, is_verified: bool) -> _Occupant | None:
+    """None if there is no readable log. Damage is a reason to restore, so it is no error here."""
+    if not environment_exists(directory / LOG):
+        return None
+    with suppress(StorageError):
+        if not is_verified:
+            verify_log_in_child(directory / LOG)
+        with closing(open_log_reader(directory / LOG, live=False)) as env:
+            log, pending = RaftLog(env), former_cluster.pending(directory)
+            cluster = pending.cluster if pending else (log.cluster_id or b"").hex()
+            return _Occupant(log.identity.node_id, cluster, _members(None, log), pending)
+    return None
+
+
+def _in_place_of(
+    occupant: _Occupant, former: former_cluster.FormerCluster
+) -> former_cluster.FormerCluster:
+    """Add what only the replaced data shows about the cluster that may still be running."""
+    earlier, members = occupant.pending, occupant.members.members
+    if earlier and (earlier.seen_running or earlier.cluster == former.cluster):
+        # A script may restore the backup before each start, which must not confirm the restore.
+        peers = {**former.peers, **earlier.peers}
+        return replace(former, peers=peers, seen_running=earlier.seen_running)
+    if occupant.cluster != former.cluster and len(members) > 1:
+        # This server's clients use these peers. Those of the source may be at another site.
+        return replace(former, peers={member.id: member.peer for member in members})
+    return former
+
+
+def _warnings(
+    occupant: _Occupant | None, node_id: NodeId, former: former_cluster.FormerCluster
+) -> Iterator[str]:
+    if occupant is None:
+        return
+    if occupant.cluster not in ("", former.cluster):
+        yield (
+            f"the source is of cluster {former.cluster}, but the directory belonged to cluster"
+            f" {occupant.cluster}. Check that it is the right source; each restore changes the id"
+        )
+    if occupant.node_id != node_id:
+        yield (
+            f"the directory belonged to server {occupant.node_id}, but is now that of server"
+            f" {node_id}. If this host runs server {occupant.node_id}, repeat the command with"
+            f" --id {occupant.node_id}"
+        )
+    if former.seen_running:
+        yield (
+            "this server has seen the former cluster running since an earlier restore, so it will"
+            f" not serve by itself{UNCONFIRMED_SUFFIX}"
+        )
 
 
 # --- what the source holds --------------------------------------------------------------------

@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -19,9 +20,10 @@ from coord.model.acl import OPEN
 from coord.model.errors import ForeignDataError
 from coord.model.requests import Create
 from coord.model.znode import CreateMode
-from coord.raft.types import EntryKind, LogSlice
+from coord.raft.types import EntryKind, LogSlice, Member, Membership
 from coord.store.datadir import former_cluster
 from coord.store.datadir.lock import DirectoryLock
+from coord.store.engine import file_system
 from coord.store.log.raft_log import LogWrite
 from tests.support.store.store_fixtures import (
     CLUSTER,
@@ -151,6 +153,97 @@ def test_a_repeated_restore_still_waits_for_the_cluster_that_had_clients(data):
     coord(*in_place(data))
     former = former_cluster.read(data)
     assert (former.cluster, former.session_wait_ms) == (CLUSTER.hex(), 90_000)
+
+
+@pytest.mark.slow
+def test_only_a_restore_in_place_confirms_an_earlier_one(data, tmp_path):
+    """A start script may restore the backup again and again."""
+    backup = shutil.copy(next(data.glob("snapshots/*.snapshot")), tmp_path)
+    assert "warning" not in coord("restore", backup, "--dir", data, "--replace").output
+    former_cluster.write(data, replace(former_cluster.read(data), seen_running=(2, 3)))
+
+    said = coord("restore", backup, "--dir", data, "--replace").stderr
+    assert said.count("warning") == said.count("not serve by itself") == 1
+    assert former_cluster.read(data).seen_running == (2, 3)
+
+    assert "warning" not in coord(*in_place(data)).output
+    assert former_cluster.read(data).seen_running == ()
+
+
+@pytest.mark.slow
+def test_a_restore_over_another_cluster_warns_and_watches_that_clusters_peers(data, tmp_path):
+    other, peers = DirectoryMachine(tmp_path / "other"), {1: "x:2281", 2: "y:2281"}
+    store = other.open()
+    members = (Member(n, store.log.identity.incarnation, peer=it) for n, it in peers.items())
+    store.bootstrap(b"a second cluster", Membership(tuple(members)))
+    store.close(clean=True)
+
+    said = coord("restore", data, "--dir", other.directory, "--replace", "--id", 2, "--json").stderr
+
+    assert f"belonged to cluster {b'a second cluster'.hex()}" in said
+    assert "repeat the command with --id 1" in said
+    assert former_cluster.read(other.directory).peers == peers
+
+
+@pytest.mark.slow
+def test_a_backup_replaces_a_damaged_log(data):
+    (data / "log" / "data.mdb").write_bytes(b"damage" * 4_096)
+    coord("restore", next(data.glob("snapshots/*.snapshot")), "--dir", data, "--replace")
+    assert znodes(data)
+
+
+@pytest.mark.slow
+def test_a_restore_does_not_make_the_data_look_newer(data):
+    before = json.loads(coord("verify", data, "--json").stdout)
+    coord(*in_place(data))
+    after = json.loads(coord("verify", data, "--json").stdout)
+    assert after["tree"]["last_write_ms"] == before["tree"]["last_write_ms"] > 0
+    assert (before["unused_restore_of"], after["unused_restore_of"]) == (None, CLUSTER.hex())
+
+
+@pytest.fixture
+def mount(tmp_path, monkeypatch):
+    """Lists a directory as a bind mount of the root's device."""
+
+    def add(path):
+        path.mkdir(exist_ok=True)
+        table = tmp_path / "mountinfo"
+        table.write_text("".join(f"1 1 8:1 / {it} rw - ext4 /dev/a rw\n" for it in ("/", path)))
+        monkeypatch.setattr(file_system, "MOUNTS", table)
+
+    return add
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["log", "tree-1", "snapshots", "quarantine"])
+def test_a_part_on_its_own_mount_is_refused_before_anything_moves(data, mount, part):
+    """The commands failed halfway, and the server then refused its intact data."""
+    before = znodes(data)
+    mount(data / part)
+    for command in set_aside, in_place:
+        assert f"{part}: is on another mount" in coord(*command(data), code=74).output
+    assert znodes(data) == before
+
+
+@pytest.mark.slow
+def test_repair_refuses_to_move_a_snapshot_to_another_mount(data, mount):
+    mount(data / "snapshots")
+    next(data.glob("snapshots/*.snapshot")).write_bytes(b"damage")
+    assert "snapshots: is on another mount" in coord("repair", "--dir", data, code=74).output
+    assert "quarantine" not in names(data)
+
+
+@pytest.mark.slow
+def test_a_link_moves_only_if_it_still_leads_to_the_data_afterwards(data, tmp_path, mount):
+    before = znodes(data)
+    mount(data)
+    disk = (data / "log").rename(tmp_path / "disk")
+    (data / "log").symlink_to("../disk")
+    assert "symbolic link" in coord(*set_aside(data), code=74).output
+    (data / "log").unlink()
+    (data / "log").symlink_to(disk)
+    coord(*set_aside(data))
+    assert znodes(data / "quarantine" / "1") == before
 
 
 @pytest.mark.slow

@@ -343,6 +343,28 @@ class Life:
             assert numbers
             assert not numbers & await self.stored(application)
 
+    async def restore_one_by_mistake(self, number):
+        """The restored server used to become a second cluster while another server restarted."""
+        host, other = self.site.hosts[number], self.site.hosts[number % 3 + 1]
+        await self.desk.run(command(manual("recovery#Back up"), "coord backup") + " --force")
+        shutil.copy(self.desk.home / "coord.snapshot", host.home)
+        await host.stop()
+        line = command(manual("recovery#Restore a cluster"), "coord restore coord.snapshot")
+        await host.run(host.as_own(line) + " --session-wait 0")
+        host.start()
+        await self.desk.poll("coord status", lambda it: "needs a decision" in it, codes=[0, 69])
+        await self.applications[0].wait_writes()
+        await host.stop()
+        await other.stop()
+        host.start()
+        said = await self.desk.poll("coord status", lambda it: "newer data" in it, codes=[69])
+        assert "coord set-aside" in said
+        assert "to confirm the restore" in said
+        other.start()
+        await other.wait_ready()
+        await self.applications[0].wait_writes()
+        await self.replace_server(number)
+
     async def restore_directory(self, number):
         async with self.restoring(number, "coord restore /var/lib/coord"):
             pass
@@ -395,6 +417,7 @@ async def test_the_procedures_work_in_sequence_and_again_in_another_order(tmp_pa
             lambda: life.revoke("eve"),
             lambda: life.replace_ca("forgotten"),
             lambda: life.replace_server(2),
+            lambda: life.restore_one_by_mistake(3),
             lambda: life.restore_backup(1),
             lambda: life.restore_directory(1),
             # Again, on a cluster that has been through all of it.
