@@ -33,7 +33,7 @@ from coord.app.loop_watchdog import LoopWatchdog
 from coord.app.parts import Parts
 from coord.app.state_log import LinkLog
 from coord.app.supervision import Notifier, parent_has_ended
-from coord.app.waiting import WaitingResponder
+from coord.app.waiting import QUIET_S, WaitingResponder
 from coord.config.loader import DEFAULT
 from coord.model.authorization import FIRST_USER, NO_USERS
 from coord.model.compiled import is_compiled
@@ -241,7 +241,8 @@ class Application:
         )
         self._start_reloading(loop)
         decision = None
-        async with waiting.answering(client, http), _answering(local, waiting):
+        quiet_s = 0 if former_cluster.pending(config.node.dir) else QUIET_S  # It is sure to wait.
+        async with waiting.answering(client, http, quiet_s), _answering(local, waiting):
             if store.is_empty():
                 decision = await self._found_or_join(store, transport, peer)
             else:
