@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 _POLL_S: Final = 0.05
 _RECORD_INTERVAL_S: Final = 1.0
+_FIRST_ANSWER_S: Final = 10.0
+"""However short the wait for sessions is, a busy peer gets this long to finish its handshake."""
 
 # JSON logs carry this name, and operators may filter on it. It is the name that releases used.
 log = logging.getLogger("coord.app.takeover")
@@ -94,6 +96,7 @@ class ClusterReplacement:
         if not former.cluster:
             quiet = Wait(f"imported: checking for {quiet_s:g} s that no peer runs another cluster")
         deadline_s, reported = now() + quiet_s, None
+        answers_due_s = now() + _FIRST_ANSWER_S
         while not stop.is_set():
             clusters = self._foreign_clusters()
             if self._is_elsewhere and has_quorum(former, clusters):
@@ -106,7 +109,7 @@ class ClusterReplacement:
             problem = problem or self._earlier_conflict()
             if problem:
                 deadline_s = now() + quiet_s
-            elif now() >= deadline_s:
+            elif now() >= deadline_s and (now() >= answers_due_s or self._has_tried_all()):
                 break
             state = Wait(problem, alarm=True) if problem else quiet
             if state != reported:
@@ -148,6 +151,10 @@ class ClusterReplacement:
     async def _write(self, former: FormerCluster) -> None:
         self._former = former
         await asyncio.to_thread(former_cluster.write, self._config.node.dir, self._former)
+
+    def _has_tried_all(self) -> bool:
+        failed = {it.target for it in self._transport.link_faults()}
+        return self._transport.invited.keys() <= failed | self._linked
 
     def _foreign_clusters(self) -> dict[NodeId, str]:
         faults = self._transport.link_faults()

@@ -50,7 +50,7 @@ class Restored:
         former_cluster.write(directory, FormerCluster("old", PEERS, (1, 2, 3), 10_000))
 
     def invite(self, peers):
-        self.invited = peers
+        self.invited = {peer: address for peer, address in peers.items() if peer != 3}
 
     def start(self, handler):
         for peer in self.empty:
@@ -100,3 +100,10 @@ async def test_the_survivor_of_a_lost_majority_does_not_hold_up_a_restore(restor
 async def test_a_rehearsal_at_other_addresses_serves(restored):
     restored.node.advertise_peer = "elsewhere:2281"
     assert await restored.serves({1: "old", 2: "old"})
+
+
+@fast_in_virtual_time
+async def test_slow_peers_are_heard_even_without_a_wait_for_sessions(restored):
+    former_cluster.write(restored.node.dir, FormerCluster("old", PEERS, (1, 2, 3), 0))
+    asyncio.get_running_loop().call_later(8, lambda: restored.running.update({1: "old", 2: "old"}))
+    assert not await restored.serves({})
