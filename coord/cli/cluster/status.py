@@ -48,7 +48,7 @@ async def _ask_again(target: Target, answers: Sequence[ask.Answer], op: int) -> 
     # A server that did not report its cluster is not asked again: it may belong to another.
     up = [answer.address for answer in answers if answer.body]
     patience = min(target.timeout_s, PATIENCE_S)
-    again = await ask.answers_of(up, op, patience, auth=target.auth, tls=target.tls)
+    again = await ask.answers_of(up, op, patience, auth=target.login, tls=target.tls)
     asked = {answer.address: answer for answer in again}
     return [asked.get(answer.address, answer) for answer in answers]
 

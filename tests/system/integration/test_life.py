@@ -268,6 +268,30 @@ class Life:
         assert self.issued_to(host) != before
         await self.wait_certificates_served()
 
+    async def rotate_token(self):
+        """An agent's token is replaced in its file, and the old one is then revoked."""
+        machine = Machine(self.site, self.site.root / "agent")
+        machine.variables = {"STATE_DIRECTORY": str(machine.home)}
+        file, log = machine.home / "token", machine.home / "log"
+        creating = command(manual("authentication#Log in"), "coord token create") + " 2>/dev/null"
+        file.write_text(old := await self.desk.run(creating))
+        (machine.home / "agent.toml").write_text(
+            f"hosts = '{self.site.addresses}'\nauth_file = 'token'\n"
+            f"tls_dir = '{self.site.certs / 'guest'}'\n"
+            "[[register]]\nname = 'web'\nroot = '/app/services'\naddress = '127.0.0.1'\nport = 80\n"
+        )
+        log.touch()
+        async with asyncio.TaskGroup() as group:
+            agent = group.create_task(machine.run("coord agent --config agent.toml 2>log"))
+            await until(lambda: "registered" in log.read_text(), log.read_text)
+            file.write_text(await self.desk.run(creating))
+            logins = log.read_text().count("connected to")
+            await self.desk.run(f"coord token revoke {old.split('_')[1]}")
+            await until(lambda: log.read_text().count("connected to") > logins, log.read_text)
+            await machine.run("coord agent status")
+            assert "refused" not in log.read_text()
+            agent.cancel()
+
     async def revoke(self, name):
         await self.issue(name)
         revoking, copying, _ = numbered_steps(manual("security#Revoke certificates"))
@@ -420,6 +444,7 @@ async def test_the_procedures_work_in_sequence_and_again_in_another_order(tmp_pa
             lambda: life.restore_one_by_mistake(3),
             lambda: life.restore_backup(1),
             lambda: life.restore_directory(1),
+            life.rotate_token,
             # Again, on a cluster that has been through all of it.
             lambda: life.revoke("mallory"),
             lambda: life.restore_directory(2),
