@@ -29,6 +29,7 @@ from tests.system.sim.library import LibraryClient
 from tests.system.sim.member import Member
 from tests.system.sim.nemesis import Nemesis
 from tests.system.sim.operator import PATIENCE_US, Operator
+from tests.system.sim.pipelines import Pipeline
 from tests.system.sim.plan import Plan
 from tests.system.sim.quota_and_read_programs import Asker, Directory, Limited, Reader
 from tests.system.sim.rolling import RollingRestart, check_ready
@@ -76,7 +77,9 @@ class Cluster:
         self.sabotage: Callable[[Member], None] = lambda _member: None
         """Called at each start of a server, so that ``test_controls`` can break it on purpose."""
         self.history = History(
-            clocks_within_bounds=not plan.wild_clocks, linearizable_reads=plan.linearizable_reads
+            clocks_within_bounds=not plan.wild_clocks,
+            linearizable_reads=plan.linearizable_reads,
+            orders_resent_reads=plan.orders_resent_reads,
         )
         self.disk = DiskConditions()
         self.initial = [
@@ -235,6 +238,7 @@ class Cluster:
             "transactions": lambda: programs.Transactions(name, stream),
             "restricted": lambda: programs.Restricted(name, stream),
             "ephemerals": lambda: programs.Ephemerals(name, stream),
+            "pipeline": lambda: Pipeline(name, stream),
             "limited": lambda: Limited(name, stream),
             "directory": lambda: Directory(stream),
             "reader": lambda: Reader(name, stream, self.plan.keys),

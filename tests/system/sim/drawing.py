@@ -103,6 +103,8 @@ LINEARIZABLE_READS_CHANCE: Final = 0.3
 DEGRADATION_CHANCE: Final = 0.25
 LAYOUT_CHANCE: Final = 0.2
 """Among the plans without a degradation."""
+PIPELINES_CHANCE: Final = 0.6
+"""Among the plans with neither a degradation nor a layout."""
 AMOUNTS: Final = {
     "bandwidth": (15_000, 125_000, 250_000, 1_250_000),
     "latency": (30, 100, 200),
@@ -131,6 +133,8 @@ def draw(seed: int) -> Plan:
         plan.degradation = draw_degradation(stream)
     elif (stream := Streams(seed).get("plan/layout")).random() < LAYOUT_CHANCE:
         plan.layout = draw_layout(stream)
+    else:
+        plan.pipelines = stream.random() < PIPELINES_CHANCE
     return plan
 
 
@@ -287,7 +291,7 @@ def draw_wild(seed: int) -> Plan:
     """
     plan, stream = draw(seed), Streams(seed).get("plan/wild")
     plan.wild_clocks, plan.restarts, plan.degradation = True, 0, Degradation()
-    plan.layout = Layout()
+    plan.layout, plan.pipelines = Layout(), False
     plan.session_timeout_ms = WILD_TIMEOUT_MS
     plan.programs = ("holder", "holder", *(kind for kind in plan.programs if kind != "holder"))
     more = draw_faults(stream, WILD_FAULTS, plan.fault_ms, length_ms=WILD_LENGTH_MS)

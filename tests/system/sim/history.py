@@ -314,6 +314,8 @@ class History:
     subscriptions: list[Subscription] = field(default_factory=list)
     clocks_within_bounds: bool = True
     """Whether all clock rates stayed within the bounds that the guarantees assume."""
+    orders_resent_reads: bool = False
+    """See ``Plan.orders_resent_reads``."""
     linearizable_reads: bool = False
     """Whether ZooKeeper clients' reads must be linearizable, except in read-only mode."""
     holdings: list[Holding] = field(default_factory=list)

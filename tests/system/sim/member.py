@@ -61,6 +61,7 @@ FREE_BYTES: Final = 1 << 40
 Points = Callable[[str], None]
 """A callback that gets the name of each point at which a test can kill the server
 (``kills.POINTS``). It kills the server by raising Killed."""
+FULL_SOCKET_MS: Final = 100
 
 
 class Member:
@@ -370,7 +371,7 @@ class Member:
     def _accept(self, end: End, greeting: str) -> str | None:
         if self.node is None:
             return None
-        end.handler = _Front(self, self.node, end, greeting)
+        end.handler = _Front(self, self.node, end, greeting, self._cluster.plan.full_socket_percent)
         return "welcome"
 
 
@@ -400,7 +401,11 @@ class _Front:
     """The server's end of a simulated client connection, in place of
     ``coord.server.connection``."""
 
-    def __init__(self, member: Member, node: Node, end: End, address: str) -> None:
+    def __init__(
+        self, member: Member, node: Node, end: End, address: str, full_percent: int
+    ) -> None:
+        self._full_percent = full_percent
+        self._is_full = False
         self._member = member
         self._node = node
         self._end = end
@@ -420,7 +425,10 @@ class _Front:
         if items:
             if self._conn.session and rare_paths.is_observer(self._node):
                 self._member.reached("client on an observer")
+            overtaken = self._conn.overtaken
             self._node.gateway.receive(self._conn, items)
+            if self._conn.overtaken > overtaken:
+                self._member.reached("read overtaken")
 
     def on_end(self) -> None:
         if self._conn is not None:
@@ -430,6 +438,25 @@ class _Front:
     def write(self, data: bytes) -> None:
         self._member.points("before-reply")
         self._end.write(data)
+        if self._full_percent and self._conn is not None:
+            self._fill(self._conn)
+
+    def _fill(self, conn: Connection) -> None:
+        """Sometimes report a full socket, from within the write as asyncio does."""
+        stream = self._end.network.kernel.streams.get("full-sockets")
+        if not self._is_full and stream.randrange(100) < self._full_percent:
+            self._is_full = True
+            self._node.gateway.congested(conn)
+            self._member.process.call_later(
+                stream.randrange(FULL_SOCKET_MS), lambda: self._drain(conn)
+            )
+            if conn.overtaken:
+                self._member.reached("overtaken on a full socket")
+
+    def _drain(self, conn: Connection) -> None:
+        self._is_full = False
+        if not self._end.closed:
+            self._node.gateway.drained(conn)
 
     def close(self) -> None:
         self._end.close()

@@ -60,8 +60,11 @@ PROBES: Final = {
 """The function that marks each rare path. The path counts as reached when the function is called
 or, for a generator, when it first yields."""
 
+OVERTAKING: Final = ("read overtaken", "overtaken on a full socket")
+
 PATHS: Final = (
     *PROBES,
+    *OVERTAKING,
     "client on an observer",
     "upgrade from level 1",
     "user changed",

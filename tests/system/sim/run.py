@@ -19,7 +19,7 @@ from jepsen_lite.replay.codes import (
     TRANSACTION,
 )
 from jepsen_lite.replay.reserved import CONFIG
-from tests.system.sim import minority, rare_paths, regions
+from tests.system.sim import minority, pipelines, rare_paths, regions
 from tests.system.sim.checkers import judge
 from tests.system.sim.cluster import Cluster
 from tests.system.sim.drawing import draw
@@ -136,16 +136,7 @@ def run_plan(
     started_s = time.process_time()
     cluster = Cluster(plan, trace)
     alter(cluster)
-
-    def phases() -> None:
-        with in_force(plan), rare_paths.counted(cluster.invariants.reached):
-            cluster.prepare()
-            cluster.add_clients()
-            cluster.suffer()
-            cluster.heal()
-            cluster.recover()
-
-    _run_and_judge(cluster, phases, result)
+    _run_and_judge(cluster, lambda: _usual_phases(cluster), result)
     if plan.degradation.kind and not result.problems:
         # Normal latency has no meaning with lowered limits, so this phase gets a new cluster.
         second = Cluster(production_plan(plan.seed, plan.degradation.voters), trace)
@@ -155,6 +146,11 @@ def run_plan(
         distant = Cluster(regions.plan_for(plan.seed, plan.layout), trace)
         _run_and_judge(distant, lambda: regions.run(distant, plan.layout), result)
         cluster.invariants.reached["servers far apart"] += 1
+    if plan.pipelines and not result.problems:
+        busy = Cluster(pipelines.plan_for(plan), trace)
+        _run_and_judge(busy, lambda: _usual_phases(busy), result)
+        for name in rare_paths.OVERTAKING:
+            cluster.invariants.reached[name] += busy.invariants.reached[name]
     result.cpu_s = time.process_time() - started_s
     result.trace_hash = trace.hexdigest()
     result.tail = trace.tail if result.problems else []
@@ -165,6 +161,15 @@ def run_plan(
     cluster.invariants.ended()
     result.reached = cluster.invariants.reached + _situations(cluster.history)
     return result
+
+
+def _usual_phases(cluster: Cluster) -> None:
+    with in_force(cluster.plan), rare_paths.counted(cluster.invariants.reached):
+        cluster.prepare()
+        cluster.add_clients()
+        cluster.suffer()
+        cluster.heal()
+        cluster.recover()
 
 
 def _run_and_judge(cluster: Cluster, phases: Callable[[], None], result: Result) -> None:

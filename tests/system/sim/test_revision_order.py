@@ -310,3 +310,21 @@ def test_a_linearizable_multi_read_may_not_miss_a_completed_write(level):
     problems = revision_order.check(made.history)
 
     assert any("revision_order/read" in it for it in problems) is (level == LINEARIZABLE)
+
+
+@pytest.mark.parametrize("outcome", [Outcome.OK, Outcome.INFO])
+@pytest.mark.parametrize("is_native", [True, False])
+def test_a_read_must_not_see_a_later_write_of_its_session(outcome, is_native):
+    made = Handmade()
+    session = made.open_session()
+    made.history.sessions[session] = SessionLife(session, 10_000, is_numbered=is_native)
+    write, read = made.create("/lock"), made.get("/data")
+    made.history.orders_resent_reads = is_native
+    read.session, read.sent_again = session, is_native
+    write.outcome, write.seq = outcome, int(is_native)
+    assert revision_order.check(made.history) == []
+
+    made.history.ops.reverse()
+
+    (problem,) = revision_order.check(made.history)
+    assert problem.startswith("revision_order/later-write")

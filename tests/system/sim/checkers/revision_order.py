@@ -33,6 +33,7 @@ def check(history: History) -> list[str]:
     problems += _check_invoked(history, executed)
     problems += _check_real_time(history.ops)
     problems += _check_session_order(history.ops)
+    problems += _check_later_writes(history, executed)
     problems += _check_client_order(history.ops)
     problems += _check_final_tree(history)
     return problems
@@ -300,6 +301,29 @@ def _check_session_order(ops: list[Op]) -> list[str]:
         if before is not None and before.revision > op.revision:
             problems.append(f"revision_order/session-order: {op} follows {before}")
         last[op.session] = op
+    return problems
+
+
+def _check_later_writes(history: History, executed: Executed) -> list[str]:
+    """A read must precede every later write of its session. The log gives the write's position,
+    so the rule covers writes whose outcome the client never learned."""
+    unnumbered = _Unnumbered(history)
+    matched = {id(op): answer for answer in executed.values() if (op := unnumbered.find(answer))}
+    problems = []
+    newest: dict[int, Op] = {}
+    for op in history.ops:
+        read = newest.get(op.session)
+        if not op.is_write:
+            if op.sent_again and not history.orders_resent_reads:
+                continue
+            if _is_placed(op) and (read is None or op.revision > read.revision):
+                newest[op.session] = op
+        elif read is not None and op.outcome is not Outcome.FAIL:
+            answer = executed.get((op.session, 0, op.seq)) if op.seq else matched.get(id(op))
+            if answer is not None and answer.index <= read.revision:
+                problems.append(
+                    f"revision_order/later-write: {read} saw {op}, executed at {answer.index}"
+                )
     return problems
 
 
