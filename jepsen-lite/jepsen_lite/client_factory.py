@@ -53,6 +53,7 @@ def make(
         return KazooStore(
             cluster.hosts_of(number),
             number,
+            writer=writer,
             barrier="none" if settings.no_sync else barrier,
             # A stale read needs a client on the cut-off server, so spread readers and the others.
             first_host=sum(divmod(number, READERS)) if settings.no_sync else None,

@@ -190,8 +190,8 @@ class Run:
     # --- what happens ---------------------------------------------------------------------------
 
     async def _drive(self, cluster: Cluster, traffic: Traffic, writer: Writer) -> None:
-        # Only what the native client did can be compared with the log: others are not recorded.
-        has_log = isinstance(cluster, CoordCluster) and self._client(cluster) == "native"
+        recorded = WORKLOADS[self.settings.workload].recorded_clients
+        has_log = isinstance(cluster, CoordCluster) and self._client(cluster) in recorded
         follower = LogFollower(cluster.nodes, writer) if has_log else None
         cluster.wait_for_log = follower.keep_up if follower else None
         async with self._following(follower):

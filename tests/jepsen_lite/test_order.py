@@ -176,7 +176,10 @@ def _forged_stat(at: int, position: int, field: int) -> Callable[[Service], None
 STALE_READ: dict[str, Any] = {"invoke_ns": 1_000, "complete_ns": 1_001}
 
 BAD = {
-    "lost-write": (_drop_entry(4), {"lost", "read", "answer", "revision", "unasked"}),
+    "lost-write": (
+        _drop_entry(4),
+        {"lost", "read", "answer", "revision", "unasked", "later-write"},
+    ),
     "lost-last": (_drop_entry(-1), {"lost"}),
     "failed-write-happened": (_set(2, outcome=Outcome.FAIL), {"phantom"}),
     "wrong-revision": (_set(2, revision=9), {"revision", "stale", "session-order"}),
@@ -196,9 +199,9 @@ BAD = {
     "forged-owner": (_forged_stat(6, 1, 7), {"answer"}),
     "forged-mzxid": (_forged_stat(3, 1, 1), {"read"}),
     "wrong-name": (_set(5, body=["/a/s-0000000009", [0] * 11]), {"answer"}),
-    "future-read": (_set(3, revision=99), {"read", "stale", "session-order"}),
+    "future-read": (_set(3, revision=99), {"read", "stale", "session-order", "later-write"}),
     "stale-read": (_set(1, **STALE_READ), {"stale", "session-order"}),
-    "stale-write": (_set(2, **STALE_READ), {"stale", "session-order"}),
+    "stale-write": (_set(2, **STALE_READ), {"stale", "session-order", "later-write"}),
     "write-counted-twice": (_twice, {"unasked"}),
     "write-after-expiry": (_expired, {"lost"}),
     "write-of-old-generation": (_attached_twice, {"lost"}),
@@ -404,3 +407,21 @@ def test_call_that_cannot_be_compared_is_unknown(change):
     history.calls[1] = replace(history.calls[1], **change)
 
     assert order.check(history).verdict.value == "unknown"
+
+
+@pytest.mark.parametrize("outcome", [Outcome.OK, Outcome.INFO])
+@pytest.mark.parametrize("client", ["native", "kazoo"])
+def test_a_read_must_not_see_a_later_write_of_its_session(client, outcome):
+    service = Service()
+    service.write(service.two, CREATE, "/a", b"0", ACL, 0, 0)
+    service.calls.clear()
+    write = service.write(service.one, SET, "/a", b"1", -1)
+    read = service.read(service.one, "get", "/a")
+    write.outcome, write.seq = outcome, int(client == "native")
+    history = service.history()
+    history.meta["client"] = client
+    assert _rules(history) == {"valid"}
+
+    read.invoke_ns = write.invoke_ns - 1
+
+    assert _rules(history) == {"later-write"}

@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
 BRIEF = {"workers": 4, "time_s": 2.0}
 """With so few workers no client crashes, so the run does not wait for a session to expire."""
 HEALTHY = [name for name in WORKLOADS if name != "session"]
-VALID_IN_OTHER_TESTS = {"counter", "membership", "register", "set"}
+VALID_IN_OTHER_TESTS = {"counter", "membership", "pipeline", "register", "set"}
 
 
 def go(out: Path, workload: str, *faults: str, **more: Any) -> Result:
@@ -96,6 +96,12 @@ def test_a_workload_is_refused_where_it_cannot_do_its_part(tmp_path: Path) -> No
         ClusterError, match="membership: cluster remote does not support membership"
     ):
         go(tmp_path, "membership", cluster="remote", hosts="127.0.0.1:1")
+
+
+def test_the_pipelines_of_kazoo_are_compared_with_the_log(tmp_path: Path) -> None:
+    result = go(tmp_path, "pipeline", client="kazoo", ok=50, **BRIEF)
+    assert result.verdict is Verdict.VALID, why(result)
+    assert "order" in {judgement.checker for judgement in result.judgements}
 
 
 def test_a_planted_bug_is_found(tmp_path: Path) -> None:

@@ -6,7 +6,8 @@ revision, every acknowledged write must be there and nothing that nobody sent; t
 real time: what was over before an operation began has a smaller revision. Passing proves
 linearizability of everything asked, transactions included, whatever the service's honesty: a legal
 order has been exhibited. Rules are named ``log``, ``agreement``, ``lost``, ``phantom``,
-``unasked``, ``garbled``, ``answer``, ``read``, ``revision``, ``stale``, ``session-order``.
+``unasked``, ``garbled``, ``answer``, ``read``, ``revision``, ``stale``, ``session-order``,
+``later-write``.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from jepsen_lite.history import UNKNOWN_REVISION, Call, History, LogBatch, Outcome, to_text
-from jepsen_lite.replay.codes import CLOSE_SESSION, CREATE, MULTI, NO_NODE, REFUSE
+from jepsen_lite.replay.codes import CLOSE_SESSION, CREATE, MULTI, NO_NODE, REFUSE, SET
 from jepsen_lite.replay.log import Answer, Model
 from jepsen_lite.replay.znode import PackedStat
 from jepsen_lite.verdict import Judgement
@@ -73,18 +74,21 @@ def check(history: History) -> Judgement:
         what = next(NOT_MODELLED[c.code] for c in history.calls if c.code in NOT_MODELLED)
         judgement.cannot_say(f"replies depend on {what}, which this checker does not cover")
         return judgement
-    if call := next(filter(_is_uncheckable, history.calls), None):
+    is_numbered = history.meta.get("client") != "kazoo"
+    if call := next((it for it in history.calls if _is_uncheckable(it, is_numbered)), None):
         judgement.cannot_say(
             f"call {call.id} ({call.kind}) has an unknown kind, no revision or no sequence number"
         )
     findings = _Findings(judgement, history)
     try:
-        _Replay(findings, history.calls).run(log)
+        replay = _Replay(findings, history.calls, is_numbered)
+        replay.run(log)
     except (LookupError, TypeError, ValueError, struct.error) as error:
         judgement.cannot_say(f"the log cannot be replayed ({error})")
         return judgement
     _check_real_time(findings, history.calls)
     _check_session_order(findings, history.calls)
+    _check_later_writes(findings, history.calls, replay.logged)
     return judgement
 
 
@@ -128,14 +132,16 @@ def _difference(got: Any, right: Any) -> tuple[str, str]:
     return one, other
 
 
-def _is_uncheckable(call: Call) -> bool:
+def _is_uncheckable(call: Call, is_numbered: bool) -> bool:
     """Error replies, closes and pages of a child list may have no position in the log."""
     if call.kind not in WRITES and call.kind not in READS:
         return True
     is_page = call.kind == "children" and any(call.body[2:3] + call.args[1:])
     if call.outcome is not Outcome.OK or call.code or is_page or call.kind == "close":
         return False
-    return call.revision == UNKNOWN_REVISION or (call.kind in WRITES and not call.seq)
+    return call.revision == UNKNOWN_REVISION or (
+        is_numbered and call.kind in WRITES and not call.seq
+    )
 
 
 # --- the log ------------------------------------------------------------------------------------
@@ -183,13 +189,20 @@ def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None
 
 
 class _Replay:
-    """Walks through the log, comparing the answers that belong to each revision."""
+    """Walks through the log, comparing the answers that belong to each revision.
 
-    def __init__(self, findings: _Findings, calls: list[Call]) -> None:
+    ZooKeeper's protocol has no sequence numbers. Its client therefore records no writes but sets of
+    unique values, which are identified by their arguments.
+    """
+
+    def __init__(self, findings: _Findings, calls: list[Call], is_numbered: bool) -> None:
+        self.logged: dict[int, tuple[int, int]] = {}
+        """The session and log index of each executed write, by the ``id()`` of its call."""
+        self._is_numbered = is_numbered
         self._findings = findings
         self._model = Model(check_acls=False)  # Calls do not record their credentials.
         self._sessions = {call.session for call in calls}
-        self._asked: dict[tuple[int, int], list[Call]] = {}
+        self._asked: dict[tuple[int, int] | str, list[Call]] = {}
         """Writes by (session, sequence number). The number of an abandoned write is reused if that
         write had no effect."""
         self._reads: dict[int, list[Call]] = {}
@@ -198,6 +211,8 @@ class _Replay:
                 has_revision = call.outcome is Outcome.OK and call.revision != UNKNOWN_REVISION
                 if has_revision and call.kind in READS and call.args[:1] != [MEMBERS]:
                     self._reads.setdefault(call.revision, []).append(call)
+            elif not is_numbered:
+                self._asked.setdefault(repr(call.args), []).append(call)
             elif call.seq and (call.outcome is not Outcome.FAIL):
                 self._asked.setdefault((call.session, call.seq), []).append(call)
         self._failed = {
@@ -243,12 +258,19 @@ class _Replay:
 
     def _compare_write(self, answer: Answer) -> None:
         key = (answer.session, answer.seq)
-        if not (calls := self._asked.get(key)):
+        if self._is_numbered:
+            calls = self._asked.get(key)
+        elif answer.kind == SET:
+            calls = self._asked.get(repr(plain(answer.arguments)))
+        else:
+            return
+        if not calls:
             self._unasked(answer, self._failed.get(key))
             return
         ranks = [(call.outcome is Outcome.OK, _is_request(call, answer)) for call in calls]
         _, is_same = best = max(ranks)
         call = calls.pop(ranks.index(best))
+        self.logged[id(call)] = (answer.session, answer.index)
         if not is_same:
             self._findings.add(
                 "garbled", call, f"was logged as a different request, in entry {answer.index}"
@@ -365,3 +387,24 @@ def _check_session_order(findings: _Findings, calls: list[Call]) -> None:
             findings.add("session-order", call, what, before)
         else:
             last[call.session] = call
+
+
+def _check_later_writes(
+    findings: _Findings, calls: list[Call], logged: dict[int, tuple[int, int]]
+) -> None:
+    """Check that no read sees a later write of its session, even a write that got no reply.
+    Resent reads are skipped, as in ``_check_session_order``."""
+    newest: dict[int, Call] = {}
+    for call in sorted(calls, key=lambda call: call.invoke_ns):
+        if call.kind in READS and call.outcome is Outcome.OK and not call.sent_again:
+            if call.revision >= newest.get(call.session, call).revision:
+                newest[call.session] = call
+        elif id(call) in logged:
+            session, index = logged[id(call)]
+            read = newest.get(session)
+            if read is not None and read.revision >= index and read.invoke_ns < call.invoke_ns:
+                what = (
+                    f"returned revision {read.revision}, but should have returned less than"
+                    f" {index}, the log entry of a later write of the same session"
+                )
+                findings.add("later-write", read, what, call)

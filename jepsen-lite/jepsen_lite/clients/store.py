@@ -7,6 +7,7 @@ every checker unsound.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -163,6 +164,24 @@ class Store(ABC):
     @abstractmethod
     async def commit(self, parts: Sequence[Part]) -> int:
         """Apply ``parts`` atomically and return the revision, if known. Raises ConflictError."""
+
+    async def pipeline(self, requests: Sequence[tuple[str, bytes | None]]) -> list[int]:
+        """Send all requests in order before awaiting any, and return their revisions. Each is a
+        path with unique data to set, or with None to read it. Raises InDoubtError."""
+        sent = [self._pipelined(path, data) for path, data in requests]
+        revisions = []
+        for result in await asyncio.gather(*sent, return_exceptions=True):
+            if isinstance(result, StoreError):
+                raise InDoubtError(result.text) from result  # Other requests may have succeeded.
+            if isinstance(result, BaseException):
+                raise result
+            revisions.append(result)
+        return revisions
+
+    async def _pipelined(self, path: str, data: bytes | None) -> int:
+        if data is None:
+            return (await self.get(path)).revision
+        return (await self.set(path, data)).revision
 
     async def ensure(self, path: str, data: bytes = b"") -> None:
         """Create a node unless it is there."""

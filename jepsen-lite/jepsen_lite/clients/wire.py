@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from kazoo import exceptions
 from kazoo.client import KazooClient
-from kazoo.handlers.threading import SequentialThreadingHandler
+from kazoo.handlers.threading import AsyncResult, SequentialThreadingHandler
 
 from coord_client.hosts import Host
+from jepsen_lite.clients.calls import plain
 from jepsen_lite.clients.store import (
     Check,
     ConflictError,
@@ -28,12 +30,13 @@ from jepsen_lite.clients.store import (
     Value,
     Written,
 )
-from jepsen_lite.history import UNKNOWN_REVISION
+from jepsen_lite.history import UNKNOWN_REVISION, Call, Outcome
 
 if TYPE_CHECKING:
     from kazoo.interfaces import IAsyncResult
 
     from coord.tls.files import TlsFiles
+    from jepsen_lite.history_file import Writer
 
 REFUSALS: Final[tuple[tuple[type[Exception], type[RefusedError]], ...]] = (
     (exceptions.NoNodeError, NoNodeError),
@@ -64,10 +67,23 @@ def _rotated(hosts: str, first: int) -> str:
     return ",".join(addresses[first:] + addresses[:first]) + slash + chroot
 
 
+class _Result(AsyncResult):  # type: ignore[misc]
+    """Keeps the session and zxid of a reply, which kazoo knows only until it reads the next."""
+
+    def set(self, value: Any = None) -> None:
+        client = self._handler.client
+        self.session, self.zxid = (client.client_id or (0,))[0], client.last_zxid
+        super().set(value)
+
+
 class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
     """Remembers the address of the latest connection, which kazoo does not expose."""
 
     address = ""
+    client: Any = None
+
+    def async_result(self) -> _Result:
+        return _Result(self)
 
     def create_connection(self, address: tuple[str, int], **options: Any) -> Any:
         connection = super().create_connection(address=address, **options)
@@ -98,6 +114,7 @@ class KazooStore(Store):
         tls: TlsFiles | None = None,
         auth: Sequence[tuple[str, str]] = (),
         first_host: int | None = None,
+        writer: Writer | None = None,
     ) -> None:
         files = zip(("ca", "certfile", "keyfile"), tls or (), strict=False)
         self._client: Any = KazooClient(
@@ -111,6 +128,8 @@ class KazooStore(Store):
             use_ssl=tls is not None,
             **{name: str(path) for name, path in files if path},
         )
+        self._client.handler.client = self._client
+        self._writer = writer
         self._barrier = barrier
         self._own = f"/jepsen-barrier-{number}"
         self._timeout_s = request_timeout_s
@@ -154,6 +173,25 @@ class KazooStore(Store):
         if asked.exception is not None:
             raise translated(asked.exception) from asked.exception
         return asked.value
+
+    async def _pipelined(self, path: str, data: bytes | None) -> int:
+        """Send a request without a barrier, and record it for the ``order`` checker."""
+        assert self._writer is not None
+        if data is None:
+            call = Call(0, 0, "get", [path], time.monotonic_ns(), level=1)
+            asked = self._client.get_async(path)
+        else:
+            call = Call(0, 0, "set", [path, plain(data), -1], time.monotonic_ns())
+            asked = self._client.set_async(path, data)
+        try:
+            body = plain(await self._ask(asked))
+            call.outcome, call.body = Outcome.OK, body if data is None else [body]
+            call.session, call.revision = asked.session, asked.zxid
+            call.node = self.last_reply.server if self.last_reply else None
+        finally:
+            call.complete_ns = time.monotonic_ns()
+            self._writer.call(call)
+        return call.revision
 
     async def _fresh(self, path: str) -> None:
         """Make the next read reflect every write that has been acknowledged to any client."""

@@ -9,6 +9,7 @@ from jepsen_lite.workloads.guarded import Guarded
 from jepsen_lite.workloads.holds import Leadership, LockHolds
 from jepsen_lite.workloads.membership import Membership
 from jepsen_lite.workloads.partitioner import Partitions
+from jepsen_lite.workloads.pipeline import Pipeline
 from jepsen_lite.workloads.registers import CasRegister, Register, VersionedRegister
 from jepsen_lite.workloads.sessions import Sessions
 from jepsen_lite.workloads.shared_locks import ReadWriteLocks, Semaphores
@@ -42,6 +43,7 @@ _ALL: Final[tuple[type[Workload], ...]] = (
     Sessions,
     Membership,
     Takeover,
+    Pipeline,
 )
 WORKLOADS: Final[dict[str, type[Workload]]] = {each.name: each for each in _ALL}
 

@@ -61,6 +61,8 @@ class Workload(ABC):
     """Names the checkers, in the header of the history."""
     clients: ClassVar[tuple[str, ...]] = ("native", "kazoo", "etcd")
     """Kinds of client it can use."""
+    recorded_clients: ClassVar[tuple[str, ...]] = ("native",)
+    """The clients that record this workload's requests, for comparison with coord's log."""
     ok_min: ClassVar[int] = 50
     """A run with fewer successful operations is inconclusive."""
     local_ops: ClassVar[frozenset[str]] = frozenset({"claim", "expired", "gone"})
