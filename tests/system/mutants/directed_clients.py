@@ -273,4 +273,53 @@ _CLIENTS: Final = {
     ),
 }
 
-FOCUSES: Final[dict[str, Focus]] = {**_SESSIONS, **_CLIENTS}
+_DEEP: Final[dict[str, Any]] = {
+    "nodes": 3,
+    "spares": 0,
+    "clients": 4,
+    "depth": 8,
+    "think_ms": 300,
+    "zookeeper_every": 1,
+    "programs": ("pipeline",),
+    "patience_ms": 4_000,
+    "session_timeout_ms": 8_000,
+    "fault_ms": 2_000,
+}
+
+_PIPELINES: Final = {
+    "overtaking": Focus(("transfer",), calm_ms=1_000, is_plain=True, plan=_DEEP),
+    "resent-reads": Focus(
+        scripts=((Step("kill", length_ms=(100, 200), who="follower", phase="uncommitted"),),),
+        calm_ms=400,
+        is_plain=True,
+        plan={
+            **_DEEP,
+            **_LIBRARY,
+            "disk": LAZY_DISK,
+            "fault_ms": 3_000,
+            "orders_resent_reads": True,
+        },
+    ),
+    "lost-forwards": Focus(
+        ("transfer",),
+        calm_ms=1_000,
+        is_plain=True,
+        plan={**_DEEP, "network": Conditions(drop_ppm=60_000, reorder_ppm=60_000)},
+    ),
+    "skipped-reads": Focus(
+        scripts=((Step("one-way", length_ms=(500, 900), who="follower", phase="uncommitted"),),),
+        calm_ms=600,
+        is_plain=True,
+        plan={
+            **_DEEP,
+            "clients": 6,
+            "fault_ms": 5_000,
+            "snapshot_ms": 120,
+            "full_socket_percent": 50,
+            "network": Conditions(delay_us_min=10_000, delay_us_max=30_000),
+        },
+        knobs={"log_entries_kept": 1, "max_inflight": 1, "max_slice_bytes": 200},
+    ),
+}
+
+FOCUSES: Final[dict[str, Focus]] = {**_SESSIONS, **_CLIENTS, **_PIPELINES}

@@ -132,13 +132,14 @@ ORDER: Final = (
         "return self.next_id\n",
         "return self.next_id - 1\n",
     ),
-    one(
+    Mutant(
         "read-overtakes-write",
         (0,),
         "a session's read sees the session's earlier writes",
-        _DISPATCH,
-        "not conn.in_flight\n            and first.round",
-        "first.round",
+        (
+            Edit(_DISPATCH, "return self.pipelining.may_overtake(conn)", "pass"),
+            Edit(_DISPATCH, "if conn.in_flight and kind not in", "if False and kind not in"),
+        ),
         "pipelines",
     ),
     one(

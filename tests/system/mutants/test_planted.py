@@ -28,6 +28,7 @@ SAMPLE = (
     "retry-applied-twice",
     "applied-ahead-of-tree",
     "local-read-as-linearizable",
+    "read-after-unrelated-write",
     "deposed-leader-expires",
     "retried-under-new-number",
     "lock-without-fence",

@@ -44,6 +44,7 @@ DRILLS: Final = (
     Drill("sent-before-sync", "set", "power-loss:all", more=("--rests", "12")),
     Drill("retry-applied-twice", "once", "reset:all"),
     Drill("version-not-compared", "versions"),
+    Drill("read-after-unrelated-write", "pipeline", more=("--client", "kazoo")),
     Drill("suffix-from-child-count", "sequence"),
     Drill("failed-transaction-stays", "append"),
     Drill("old-token-accepted", "lock"),
