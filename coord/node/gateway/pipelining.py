@@ -169,6 +169,8 @@ class Pipelining:
                     yield
             self._answered(command)
             yield
+        if conn.phase is Phase.CLOSED:
+            self.lost(conn)  # The write may leave ``in_flight`` before the gateway reports the end.
 
     def _serve_short(self, conn: Connection, read: Waiting) -> bool:
         """Answer a read, or return False if that takes several steps."""

@@ -199,3 +199,19 @@ def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatc
     single.pass_ms(300)
     assert data(commit(peer, xids)[1]) == b"1"
     assert not attempts
+
+
+def test_writes_may_commit_while_their_abandoned_connection_waits_to_be_closed():
+    """After a snapshot is installed, connections are silenced at once but closed in steps."""
+    single = Single(step_ms=1)
+    peer = [zoo(single) for _ in range(30)][-1]
+    send_uncommitted(peer, create("/a"), get("/a"), put("/a", b"2"))
+    single.node.gateway.abandon_all("draining", "reconnect")
+    while single.hands.writes:
+        write, done = single.hands.writes.popleft()
+        single.store.log.write([write])
+        done(None)
+    single.hands.disk_works = True
+    single.run()
+    assert (single.fatal, peer.is_closed(), peer.replies()) == (None, True, [])
+    assert data(zoo(single).ok(get("/a"))) == b"2"
