@@ -78,6 +78,7 @@ class Pipelining:
         self._scheduler = context.scheduler
         self._rounds = context.rounds
         self._replies = context.replies
+        self._queues = context.queues
         self._jobs = context.jobs
         self._reads = reads
         self._long_reads = long_reads
@@ -168,6 +169,7 @@ class Pipelining:
                 while conn.phase is not Phase.CLOSED and self._jobs.step(conn, read.xid, steps):
                     yield
             self._answered(command)
+            self._queues.limit_replies(conn)
             yield
         if conn.phase is Phase.CLOSED:
             self.lost(conn)  # The write may leave ``in_flight`` before the gateway reports the end.

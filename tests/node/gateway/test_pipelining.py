@@ -16,6 +16,7 @@ from tests.support.node.zookeeper import (
     CLOSE,
     EPHEMERAL,
     Event,
+    add_watch,
     children,
     count,
     create,
@@ -215,3 +216,25 @@ def test_writes_may_commit_while_their_abandoned_connection_waits_to_be_closed()
     single.run()
     assert (single.fatal, peer.is_closed(), peer.replies()) == (None, True, [])
     assert data(zoo(single).ok(get("/a"))) == b"2"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("reads", "is_dropped"), [(50, False), (150, True)])
+def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, reads, is_dropped):
+    peer, other = zoo(single), zoo(single)
+    peer.ok(add_watch("/", 1))
+    single.hands.disk_works = False
+    other.send(multi(put("/b", b""), put("/b", b"")))
+    xids, _ = send_uncommitted(peer, put("/b", b""))
+    send_uncommitted(other, put("/a", bytes(200_000)))
+    xids += send_uncommitted(peer, *[get("/a")] * reads, put("/b", b"last"))[0]
+    single.node.gateway.congested(peer.conn)
+    single.hands.disk_works = True
+    single.run()
+    assert data(other.ok(get("/b"))) == b"last"
+    single.node.gateway.drained(peer.conn)
+    single.run()
+    assert sum(len(it.body) for it in peer.replies()) < CONNECTION_OUTBOX_BYTES_MAX + MIB
+    assert peer.is_closed() == is_dropped
+    if not is_dropped:
+        commit(peer, xids)

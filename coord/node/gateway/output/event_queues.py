@@ -19,7 +19,7 @@ from heapq import nlargest
 from typing import TYPE_CHECKING, Final
 
 from coord.model.errors import CompactedError, LimitError
-from coord.model.limits import KIB, MIB, REPLY_BURST_BYTES
+from coord.model.limits import CONNECTION_OUTBOX_BYTES_MAX, KIB, MIB, REPLY_BURST_BYTES
 from coord.node.gateway.base.connection import Pause, Phase
 from coord.node.scheduler import Job, Priority, Scheduler, named
 
@@ -271,6 +271,16 @@ class EventQueues:
         if queue.unsent > REPLY_BURST_BYTES:
             conn.pause(Pause.EVENTS)
         return True
+
+    def limit_replies(self, conn: Connection) -> None:
+        """Close the connection if the replies behind its events would overflow its send buffer.
+        This is needed only where replies are produced in spite of ``Pause.EVENTS``."""
+        queue = self._queues.get(conn)
+        if queue is not None and queue.unsent > CONNECTION_OUTBOX_BYTES_MAX:
+            error = LimitError("closing connection: too many replies wait behind its watch events")
+            self._traffic.limits.refused(conn, error.at_limit("unsent_events"))
+            self._abandon(conn, queue)
+            self._update()
 
     def close(self, conn: Connection) -> None:
         """Close the connection's socket once everything in its queue has been sent."""
