@@ -46,6 +46,9 @@ for a client that reads nothing, so this bounds both their memory and the delay 
 READ_BYTES: Final = 2 * KIB
 """Added to each reply's size, to account for the time that any read takes."""
 NAME_BYTES: Final = 256
+WRITES_MAX: Final = 128
+"""Limits the overtaking writes of one server, because each starts a batch of its own. Many sessions
+fill a commit without overtaking, and their writes are cheaper to apply together."""
 _READS: Final = with_effect(Effect.ZNODE_READ) | {rq.Sync}
 
 
@@ -93,12 +96,18 @@ class Pipelining:
 
     def may_overtake(self, conn: Connection) -> bool:
         """Whether ``overtake`` should be tried for a connection with writes in flight."""
-        return conn.is_zookeeper and _reads_before_write(conn) > 0 and self._window.has_room
+        first = conn.waiting[0]
+        may_pass = conn.is_zookeeper and first is not conn.kept_in_place
+        has_room = may_pass and len(self.commands) < WRITES_MAX and self._window.has_room
+        return has_room and 0 < _leading_reads(conn) < len(conn.waiting)
 
     def overtake(self, conn: Connection) -> None:
-        """Propose the first queued write if the reads before it are cheap. Otherwise they hold it
+        """Propose the first queued write if only cheap reads precede it. Otherwise it is held
         back, and ``may_overtake`` becomes false."""
-        count, cost = _reads_before_write(conn), 0
+        count, cost = _leading_reads(conn), 0
+        if type(conn.waiting[count].request) not in WRITES:
+            conn.keep_first_in_place()
+            return
         for read in islice(conn.waiting, count):
             cost += self._cost(conn, read.request)
             if cost > self._room:
@@ -201,13 +210,12 @@ class Pipelining:
             conn.count_overtaken(-conn.overtaken)
 
 
-def _reads_before_write(conn: Connection) -> int:
-    """The number of reads with which the queue begins, or 0 unless a write may overtake them."""
+def _leading_reads(conn: Connection) -> int:
+    """The number of reads with which the queue begins."""
     for count, waiting in enumerate(conn.waiting):
-        kind = type(waiting.request)
-        if kind not in _READS or waiting is conn.kept_in_place:
-            return count if kind in WRITES else 0
-    return 0
+        if type(waiting.request) not in _READS:
+            return count
+    return len(conn.waiting)
 
 
 def _command(conn: Connection, position: int) -> bytes:

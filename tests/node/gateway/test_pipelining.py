@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from coord.model.errors import StorageError
@@ -238,3 +240,24 @@ def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, r
     assert peer.is_closed() == is_dropped
     if not is_dropped:
         commit(peer, xids)
+
+
+@pytest.mark.slow
+def test_many_sessions_still_share_batches():
+    single = Single()
+    peers, machine = [zoo(single) for _ in range(200)], single.store.machine
+    xids = [peer.send(*[put("/", b"x"), get("/")] * 4) for peer in peers]
+    with mock.patch.object(machine, "apply_steps", wraps=machine.apply_steps) as batches:
+        for peer, sent in zip(peers, xids, strict=True):
+            commit(peer, sent)
+    assert batches.call_count < 4 * len(peers) // 2
+
+
+@pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
+def test_writes_that_are_held_back_do_not_each_search_the_queue(size, between):
+    peer = zoo(Single())
+    peer.send(put("/", bytes(size)), get("/"), *between)
+    with mock.patch("builtins.enumerate", wraps=enumerate) as searches:
+        xids = peer.send(*[put("/", b"")] * 50)
+    assert searches.call_count < 10
+    commit(peer, xids)
