@@ -169,18 +169,18 @@ class Pipelining:
         conn, seq, reads, _ = self.commands[command]
         if conn.in_flight[0][0] != seq:
             return  # An earlier write is missing, so the entry has no effect and will be resent.
-        while reads and conn.phase is not Phase.CLOSED:
+        while reads and _is_open(conn):
             read = reads[0]
             if not self._serve_short(conn, read):
                 # The znode has grown since the estimate. Apply waits for this work, which is the
                 # server's own and does not depend on the client.
                 steps = self._long_reads.steps(conn, read.xid, read.request)
-                while conn.phase is not Phase.CLOSED and self._jobs.step(conn, read.xid, steps):
+                while _is_open(conn) and self._jobs.step(conn, read.xid, steps):
                     yield
             self._answered(command)
             self._queues.limit_replies(conn)
             yield
-        if conn.phase is Phase.CLOSED:
+        if not _is_open(conn):
             self.lost(conn)  # The write may leave ``in_flight`` before the gateway reports the end.
 
     def _serve_short(self, conn: Connection, read: Waiting) -> bool:
@@ -208,6 +208,11 @@ class Pipelining:
             for command in [key for key, it in self.commands.items() if it.conn is conn]:
                 self._room += self.commands.pop(command).cost
             conn.count_overtaken(-conn.overtaken)
+
+
+def _is_open(conn: Connection) -> bool:
+    """A function, because mypy assumes that the phase cannot change between two steps."""
+    return conn.phase is not Phase.CLOSED
 
 
 def _leading_reads(conn: Connection) -> int:
