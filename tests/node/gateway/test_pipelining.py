@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from coord.model.errors import StorageError
@@ -16,6 +18,7 @@ from tests.support.node.zookeeper import (
     CLOSE,
     EPHEMERAL,
     Event,
+    add_watch,
     children,
     count,
     create,
@@ -199,3 +202,62 @@ def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatc
     single.pass_ms(300)
     assert data(commit(peer, xids)[1]) == b"1"
     assert not attempts
+
+
+def test_writes_may_commit_while_their_abandoned_connection_waits_to_be_closed():
+    """After a snapshot is installed, connections are silenced at once but closed in steps."""
+    single = Single(step_ms=1)
+    peer = [zoo(single) for _ in range(30)][-1]
+    send_uncommitted(peer, create("/a"), get("/a"), put("/a", b"2"))
+    single.node.gateway.abandon_all("draining", "reconnect")
+    while single.hands.writes:
+        write, done = single.hands.writes.popleft()
+        single.store.log.write([write])
+        done(None)
+    single.hands.disk_works = True
+    single.run()
+    assert (single.fatal, peer.is_closed(), peer.replies()) == (None, True, [])
+    assert data(zoo(single).ok(get("/a"))) == b"2"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("reads", "is_dropped"), [(50, False), (150, True)])
+def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, reads, is_dropped):
+    peer, other = zoo(single), zoo(single)
+    peer.ok(add_watch("/", 1))
+    single.hands.disk_works = False
+    other.send(multi(put("/b", b""), put("/b", b"")))
+    xids, _ = send_uncommitted(peer, put("/b", b""))
+    send_uncommitted(other, put("/a", bytes(200_000)))
+    xids += send_uncommitted(peer, *[get("/a")] * reads, put("/b", b"last"))[0]
+    single.node.gateway.congested(peer.conn)
+    single.hands.disk_works = True
+    single.run()
+    assert data(other.ok(get("/b"))) == b"last"
+    single.node.gateway.drained(peer.conn)
+    single.run()
+    assert sum(len(it.body) for it in peer.replies()) < CONNECTION_OUTBOX_BYTES_MAX + MIB
+    assert peer.is_closed() == is_dropped
+    if not is_dropped:
+        commit(peer, xids)
+
+
+@pytest.mark.slow
+def test_many_sessions_still_share_batches():
+    single = Single()
+    peers, machine = [zoo(single) for _ in range(200)], single.store.machine
+    xids = [peer.send(*[put("/", b"x"), get("/")] * 4) for peer in peers]
+    with mock.patch.object(machine, "apply_steps", wraps=machine.apply_steps) as batches:
+        for peer, sent in zip(peers, xids, strict=True):
+            commit(peer, sent)
+    assert batches.call_count < 4 * len(peers) // 2
+
+
+@pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
+def test_writes_that_are_held_back_do_not_each_search_the_queue(size, between):
+    peer = zoo(Single())
+    peer.send(put("/", bytes(size)), get("/"), *between)
+    with mock.patch("builtins.enumerate", wraps=enumerate) as searches:
+        xids = peer.send(*[put("/", b"")] * 50)
+    assert searches.call_count < 10
+    commit(peer, xids)
