@@ -254,10 +254,9 @@ def test_many_sessions_still_share_batches():
 
 
 @pytest.mark.parametrize(("size", "between"), [(0, [count("/")]), (900_000, [])])
-def test_writes_that_are_held_back_do_not_each_search_the_queue(size, between):
+def test_a_full_window_or_another_request_holds_back_the_writes(size, between):
     peer = zoo(Single())
-    peer.send(put("/", bytes(size)), get("/"), *between)
-    with mock.patch("builtins.enumerate", wraps=enumerate) as searches:
-        xids = peer.send(*[put("/", b"")] * 50)
-    assert searches.call_count < 10
-    commit(peer, xids)
+    requests = put("/", bytes(size)), get("/"), *between, *[put("/", b"")] * 50
+    xids, proposed = send_uncommitted(peer, *requests)
+    assert proposed == 1
+    assert len(data(commit(peer, xids)[1])) == size
