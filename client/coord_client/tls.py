@@ -15,7 +15,7 @@ CHECK_INTERVAL_S: Final = 1.0
 
 
 class ReloadingContext(ssl.SSLContext):
-    """A client context that makes each new asyncio connection with the files' current contents."""
+    """A context that makes each new asyncio connection with the files' current contents."""
 
     files: TlsFiles
     _contents: tuple[bytes, ...]
@@ -46,7 +46,7 @@ class ReloadingContext(ssl.SSLContext):
             contents = self.files.contents()
             if contents == self._contents:
                 return
-            renewed = configure(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), self.files)
+            renewed = configure(ssl.SSLContext(self.protocol), self.files)
         except ConfigError as error:
             if str(error) != self._problem:
                 self._problem = str(error)

@@ -14,6 +14,8 @@ from urllib.parse import quote
 
 from coord.cli.pod.connections import FAILURES, connected
 from coord.model.errors import StorageError
+from coord.tls.files import CA_FILE, CERT_FILE, KEY_FILE, TlsFiles
+from coord_client.tls import ReloadingContext
 
 log = logging.getLogger(__name__)
 
@@ -36,10 +38,9 @@ def serve(directory: Path, file: str, host: str | None, port: int, tls_dir: Path
 
     tls = None
     if tls_dir:
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls = ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
         tls.verify_mode = ssl.CERT_REQUIRED
-        tls.load_verify_locations(tls_dir / "ca.crt")
-        tls.load_cert_chain(tls_dir / "tls.crt", tls_dir / "tls.key")
+        tls.load(TlsFiles(tls_dir / CA_FILE, tls_dir / CERT_FILE, tls_dir / KEY_FILE))
     app = web.Application()
     app.router.add_get("/", send)
     log.info("offering a backup", extra={"file": file})
