@@ -206,7 +206,7 @@ class _Agent:
             if new is old or new.waits_for != old.waits_for:
                 text = f"waiting to connect: {new.waits_for}"
                 self._report.warning("waiting", text, error=new.waits_for)
-        elif old_client is None or not (new.connects_like(old) or self._has_rotated_to(new)):
+        elif old_client is None or not self._connection_serves(new):
             target = replace(new.target.with_source(self._typed), background=background)
             await self._connect(target, arrived)
             self._target = target
@@ -216,10 +216,12 @@ class _Agent:
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
 
-    def _has_rotated_to(self, new: config.Config) -> bool:
-        """Whether only the credentials are new, and the agent has already logged in with them."""
+    def _connection_serves(self, new: config.Config) -> bool:
+        """Compare with the last login, which may have followed a rotation of ``auth_file``."""
         old, source = self._config, self._target.auth_source
-        if source is None or source.working != (*new.target.auth, *self._typed):
+        if source is None or not source.working or new.target is old.target:
+            return new.connects_like(old)
+        if source.working != tuple(dict.fromkeys((*new.target.auth, *self._typed))):
             return False
         return new.connects_like(old._replace(target=replace(old.target, auth=new.target.auth)))
 

@@ -178,6 +178,28 @@ def test_a_rotation_and_a_later_reload_restart_no_task(start, coord_cluster):
     assert "1 unchanged" in Path("log").read_text()
 
 
+@pytest.mark.integration
+def test_a_reload_applies_a_rotation_that_was_rolled_back(start, coord_cluster):
+    """The file was again as at the start, so the agent kept the other user's login."""
+
+    def operate(*words):
+        return coord(*words, "--hosts", coord_cluster.hosts).stdout
+
+    Path("password").write_text("secret")
+    for user in "first", "second":
+        operate("user", "add", user, "--password-file", "password", "--role", "admin")
+    Path("login").write_text("digest:first:secret")
+    agent = start(f"hosts = '{coord_cluster.hosts}'\nauth_file = 'login'\n{WEB}")
+    wait_status(lambda it: it["ok"])
+    Path("login").write_text("digest:second:secret")
+    operate("user", "passwd", "first", "--password-file", "password")
+    wait_until(lambda: Path("log").read_text().count("connected to") >= 2, within_s=60)
+    Path("login").write_text("digest:first:secret")
+    agent.send_signal(signal.SIGHUP)
+    wait_until(lambda: "reloaded" in Path("log").read_text(), within_s=60)
+    assert "0 unchanged" in Path("log").read_text()
+
+
 @pytest.mark.slow
 def test_an_agent_that_waits_has_metrics_and_drains_and_stops(start, monkeypatch, tmp_path):
     """It has no connection yet."""
