@@ -226,7 +226,8 @@ class RotatingCredentials(Credentials):
     def __init__(self, source: AuthSource) -> None:
         super().__init__()
         self._source = source
-        self.offer = tuple(source)
+        # A start cannot change the number of credentials, so it begins with those that worked.
+        self.offer = source.working or tuple(source)
         """What the stored credentials were made from. The client adds the first ones itself."""
         self._is_faultless = True
         """Whether the present connection has accepted every credential so far."""

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import Final
 
 from coord.model.errors import CoordError
 from coord_client._runtime.log import log
 
 Offer = tuple[tuple[str, str], ...]
 """The (scheme, credential) pairs of one login."""
+READ_WAIT_S: Final = 0.25
+"""How long a login waits for the file. A slower read serves a later login."""
 
 
 class AuthSource:
@@ -19,22 +24,23 @@ class AuthSource:
     connections of a process share one source.
     """
 
-    def __init__(self, name: str, first: Offer, read: Callable[[], Offer]) -> None:
+    def __init__(self, name: str, first: Offer, read: Callable[[], Offer] | None = None) -> None:
         """``read`` raises CoordError while the file is unusable."""
         self._name = name
         self._read = read
+        self._reader: threading.Thread | None = None
+        self._found: Offer | CoordError = first
+        """The outcome of the last read that has ended."""
         self._latest = self._next = first
-        self._problem = ""
+        self._warnings: set[str] = set()
+        """What has been logged since the file's credentials last changed."""
         self.working = first
         """What was accepted last, or read at the start. Empty once that has been refused."""
 
     @classmethod
     def of(cls, auth: Iterable[tuple[str, str]]) -> AuthSource:
         """``auth`` itself if it is a source, and otherwise one that never changes."""
-        if isinstance(auth, AuthSource):
-            return auth
-        fixed = tuple(auth)
-        return cls("", fixed, lambda: fixed)
+        return auth if isinstance(auth, AuthSource) else cls("", tuple(auth))
 
     def __iter__(self) -> Iterator[tuple[str, str]]:
         """The present choice, without reading the file."""
@@ -42,19 +48,33 @@ class AuthSource:
 
     def offer(self) -> Offer:
         """Read the file, and return the credentials for a login."""
-        try:
-            found = self._read()
-        except CoordError as error:
-            if str(error) != self._problem:
-                self._problem = str(error)
-                log.warning("keeping the previous credentials: %s", error)
-            return self._next
-        self._problem = ""
-        if found != self._latest:
+        if self._read and not (self._reader and self._reader.is_alive()):
+            # A file system that hangs must not stop the event loop, which ends holds on time.
+            self._reader = threading.Thread(target=self._load, args=[self._read], daemon=True)
+            with suppress(RuntimeError):  # No thread can start; the next login tries again.
+                self._reader.start()
+                self._reader.join(READ_WAIT_S)
+            if self._reader.is_alive():
+                self._warn(f"keeping the previous credentials: {self._name} is slow to read")
+        found = self._found
+        if isinstance(found, CoordError):
+            self._warn(f"keeping the previous credentials: {found}")
+        elif found != self._latest:
             log.info("the credentials in %s have changed", self._name)
-            self._latest = found
+            self._latest, self._warnings = found, set()
             self._prefer_latest()
         return self._next
+
+    def _load(self, read: Callable[[], Offer]) -> None:
+        try:
+            self._found = read()
+        except CoordError as error:
+            self._found = error
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            log.warning("%s", text)
 
     def accepted(self, offer: Offer) -> None:
         """Record that a server has accepted all of ``offer``."""
@@ -64,12 +84,14 @@ class AuthSource:
     def _prefer_latest(self) -> None:
         # A file that is cut off between two lines would log in, but without an identity.
         self._next = self.working if len(self._latest) < len(self.working) else self._latest
+        if self._next != self._latest:
+            self._warn(f"{self._name} has fewer credentials than before; keeping the previous ones")
 
     def refused(self, offer: Offer) -> bool:
         """Record a refusal, and return whether there are other credentials to try."""
         if offer == self.working:
             self.working, self._next = (), self._latest
         elif offer == self._next and self.working:
-            log.warning("the credentials in %s were refused; trying the previous ones", self._name)
+            self._warn(f"the credentials in {self._name} were refused; trying the previous ones")
             self._next = self.working
         return self._next != offer

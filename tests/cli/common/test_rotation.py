@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from tests.support.client.memory_cluster import MemoryCluster
 from tests.support.client.virtual import in_virtual_time, now_ms
 from tests.support.node.accounts import change
 from tests.support.node.single import Peer
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 FILE = Path("token")
@@ -175,6 +177,52 @@ async def test_a_rotation_before_the_first_connection(is_empty):
         FILE.write_text(cluster.token())
         cluster.down.clear()
         assert await names(client) == {"alice"}
+
+
+@in_virtual_time
+async def test_a_file_system_that_hangs_does_not_stop_the_client(monkeypatch):
+    """A reconnect blocked the event loop, which must give up addresses and locks on time."""
+    cluster, is_back, reads = Cluster(), threading.Event(), []
+    new = cluster.token()
+
+    def hang(file):
+        reads.append(file)
+        assert is_back.wait(10)
+        return new
+
+    FILE.write_text(cluster.token())
+    auth = login()
+    async with cluster.client(auth) as client:
+        monkeypatch.setattr(credentials, "text_of", hang)
+        for _ in range(3):
+            cluster.cut()
+            assert await names(client) == {"alice"}
+        assert len(reads) == 1
+        is_back.set()
+        wait_until(lambda: auth.offer() == (("token", new),))
+
+
+@in_virtual_time
+async def test_a_wrong_extra_line_fails_no_later_client(caplog):
+    """Each scheduled backup opens a client."""
+    cluster = Cluster()
+    FILE.write_text("digest:alice:old")
+    auth = login()
+    FILE.write_text("digest:alice:old\ncoord_wrong")
+    for _ in range(3):
+        async with cluster.client(auth) as client:
+            cluster.cut()
+            assert await names(client) == {"alice"}
+    assert caplog.text.count("trying the previous ones") == 1
+
+
+def test_a_removed_line_that_stays_in_use_is_reported_once(caplog):
+    FILE.write_text("digest:alice:a\ndigest:bob:b")
+    auth = login()
+    FILE.write_text("digest:alice:a")
+    for _ in range(2):
+        auth.accepted(auth.offer())
+    assert caplog.text.count("has fewer credentials") == 1
 
 
 @in_virtual_time
