@@ -7,8 +7,8 @@ using such a lock.
 
 If it finds such a cluster, the restore may be a mistaken attempt to repair one server. Silence then
 proves nothing, because that cluster's servers may only be restarting. The server records them, and
-waits until all have given up their data, or the operator confirms the restore by repeating it in
-place. A minority of the former voters does not count: that is what a lost majority leaves behind.
+waits until all have given up their data, or the operator confirms the restore. One server suffices,
+because the rest of its majority may be restarting too, and a real restore begins by stopping all.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ _POLL_S: Final = 0.05
 _RECORD_INTERVAL_S: Final = 1.0
 _FIRST_ANSWER_S: Final = 10.0
 """However short the wait for sessions is, a busy peer gets this long to finish its handshake."""
+_SERVING_AS_COPY: Final = "the source cluster is running at other addresses: serving as a copy"
 
 # JSON logs carry this name, and operators may filter on it. It is the name that releases used.
 log = logging.getLogger("coord.app.takeover")
@@ -48,17 +49,14 @@ def has_quorum(former: FormerCluster, clusters: Mapping[NodeId, str]) -> bool:
 
 
 def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
-    """Why serving now could give a lock two holders; empty if no reason is known."""
-    if has_quorum(former, clusters):
+    """Why serving now could lose writes or duplicate a lock; empty if no reason is known."""
+    if running := sorted(peer for peer, it in clusters.items() if it == former.cluster):
         return (
-            "not serving: this server was restored, but a majority of the former cluster"
-            f" {former.cluster} is still running{UNCONFIRMED_SUFFIX}"
+            f"not serving: this server was restored, but the former cluster {former.cluster} is"
+            f" still running on {servers_listed(running)}{UNCONFIRMED_SUFFIX}"
         )
-    # The size of any other cluster is unknown, so one of its servers counts as a majority.
     others = ", ".join(
-        f"server {peer} belongs to cluster {cluster}"
-        for peer, cluster in sorted(clusters.items())
-        if cluster != former.cluster
+        f"server {peer} belongs to cluster {cluster}" for peer, cluster in sorted(clusters.items())
     )
     if others and not former.cluster:
         return (
@@ -99,10 +97,13 @@ class ClusterReplacement:
         answers_due_s = now() + _FIRST_ANSWER_S
         while not stop.is_set():
             clusters = self._foreign_clusters()
-            if self._is_elsewhere and has_quorum(former, clusters):
-                log.warning("the source cluster is running at other addresses: serving as a copy")
-                self._transport.invite({})
-                break
+            if self._is_elsewhere and not former.seen_running:
+                if has_quorum(former, clusters):
+                    log.warning(_SERVING_AS_COPY)
+                    self._transport.invite({})
+                    break
+                # A copy does not take the source's clients, so no part of the source holds it up.
+                clusters = {peer: it for peer, it in clusters.items() if it != former.cluster}
             problem = conflict(former, clusters)
             if problem and former.cluster:
                 await self._record_running(clusters)

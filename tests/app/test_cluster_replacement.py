@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from coord.app.cluster_replacement import ClusterReplacement, conflict
 from coord.health.status_views import LinkFault
 from coord.model.causes import Cause
+from coord.model.errors import StorageError
 from coord.store.datadir import former_cluster
 from coord.store.datadir.former_cluster import FormerCluster
 from tests.support.client.virtual import fast_in_virtual_time
@@ -21,14 +24,14 @@ PEERS = {number: f"h{number}:2281" for number in (1, 2, 3)}
     ("clusters", "blocks"),
     [
         ({}, False),
-        ({3: "old", 5: "old"}, False),
-        ({3: "old", 5: "old", 6: "old"}, False),
+        ({3: "old", 5: "old"}, True),
+        ({6: "old"}, True),
         ({1: "old", 3: "old", 5: "old"}, True),
         ({1: "other"}, True),
     ],
 )
-def test_only_a_cluster_that_may_grant_locks_blocks(clusters, blocks):
-    """A minority of the former voters cannot, even with learner 6."""
+def test_any_server_of_a_running_cluster_blocks(clusters, blocks):
+    """That includes server 6, which has become a voter since the backup."""
     former = FormerCluster("old", {}, (1, 2, 3, 4, 5), 0)
     assert bool(conflict(former, clusters)) is blocks
 
@@ -91,15 +94,36 @@ async def test_a_cluster_that_was_seen_blocks_until_all_its_servers_are_empty(re
     assert await restored.serves({})
 
 
+@pytest.mark.slow
 @fast_in_virtual_time
-async def test_the_survivor_of_a_lost_majority_does_not_hold_up_a_restore(restored):
-    assert await restored.serves({1: "old"})
-
-
-@fast_in_virtual_time
-async def test_a_rehearsal_at_other_addresses_serves(restored):
+async def test_servers_that_are_seen_one_at_a_time_block(restored):
+    """During a rolling restart, the restored server became a second cluster."""
+    assert not await restored.serves({1: "old"}, running_s=1)
+    assert not await restored.serves({2: "old"}, running_s=1)
+    assert not await restored.serves({}, empty=[2])
     restored.node.advertise_peer = "elsewhere:2281"
-    assert await restored.serves({1: "old", 2: "old"})
+    assert not await restored.serves({1: "old", 2: "old"})
+
+
+@fast_in_virtual_time
+async def test_the_survivor_of_a_lost_majority_blocks_until_it_is_empty(restored):
+    assert not await restored.serves({1: "old"})
+    assert await restored.serves({}, empty=[1])
+
+
+@fast_in_virtual_time
+async def test_a_server_that_cannot_record_what_it_saw_stops(restored, monkeypatch):
+    monkeypatch.setattr(former_cluster, "sync_all", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(StorageError, match="full"):
+        await restored.serves({1: "old"}, running_s=1)
+    assert former_cluster.pending(restored.node.dir)
+
+
+@pytest.mark.parametrize("running", [{}, {1: "old"}, {1: "old", 2: "old"}])
+@fast_in_virtual_time
+async def test_a_rehearsal_at_other_addresses_serves(restored, running):
+    restored.node.advertise_peer = "elsewhere:2281"
+    assert await restored.serves(running)
 
 
 @fast_in_virtual_time

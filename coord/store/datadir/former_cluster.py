@@ -32,7 +32,7 @@ class FormerCluster:
     ends early if the former cluster runs at addresses that the new cluster does not use, because
     the new cluster is then a separate copy."""
     seen_running: tuple[NodeId, ...] = ()
-    """The peers that the restored server has seen in a cluster that could accept writes. They may
+    """The peers that the restored server has seen in the former cluster or another one. They may
     hold newer data even while they are silent. Releases up to 0.6.0 ignore this field."""
 
 
