@@ -11,6 +11,8 @@ nothing opens the data until ``finish`` has completed the change, which it can d
 2. ``waiting/``, which holds any new files, becomes ``arriving/``. They move to the data directory.
 3. ``unfinished/`` moves to quarantine. This comes last, so that the command that completes the
    change can say where the former data is.
+
+If step 1 meets a file that cannot be renamed, the change is undone, so that the server can start.
 """
 
 from __future__ import annotations
@@ -117,26 +119,30 @@ def changing(directory: Path, *, strict: bool = False) -> Iterator[None]:
         raise StorageError(f"{error.filename or directory}: {error.strerror}{advice}") from error
 
 
+def _refuse(path: Path, problem: str) -> NoReturn:
+    raise StorageError(
+        f"{path}: {problem}, so the data cannot be set aside, and stays in place. While the server"
+        " is stopped, put a plain copy of the contents at that path, and run the command again"
+    )
+
+
 def require_movable(directory: Path, paths: Iterable[Path]) -> None:
     """Raise StorageError unless renames can take ``paths`` to quarantine intact. Raises OSError."""
-
-    def refuse(path: Path, problem: str) -> NoReturn:
-        raise StorageError(
-            f"{path}: {problem}, so the data cannot be set aside. Nothing was moved. Replace the"
-            " mount or link with a plain copy of its contents, and run the command again"
-        )
-
     quarantine = directory / QUARANTINE
     if os.path.lexists(quarantine) and not quarantine.is_dir():
-        refuse(quarantine, "is not a directory")
+        _refuse(quarantine, "is not a directory")
     for path in paths:
         is_link = path.is_symlink()
         if is_link and not (path.readlink().is_absolute() and path.exists()):
-            refuse(path, "is a relative or broken symbolic link")
+            _refuse(path, "is a relative or broken symbolic link")
         # A link moves without its target, which can therefore be on any mount.
         for part in (quarantine, path.parent) if is_link else (quarantine, path.parent, path):
             if part.exists() and not is_same_mount(part, directory):
-                refuse(part, "is on another mount than the data directory")
+                _refuse(part, "is on another mount than the data directory")
+        # btrfs can rename a subvolume, but nothing into or out of one. Each has a device number.
+        for part in (quarantine, path.parent):
+            if part.exists() and part.stat().st_dev != directory.stat().st_dev:
+                _refuse(part, "is on another subvolume than the data directory")
 
 
 def _require_parts_movable(directory: Path) -> None:
@@ -185,8 +191,7 @@ def finish(directory: Path) -> Path | None:
         return None
     waiting, arriving = work / _WAITING, work / _ARRIVING
     if waiting.exists():
-        _require_parts_movable(directory)  # Release 0.6.0 began a change without this check.
-        _move(_find(directory, _PARTS), work)
+        _move_parts_or_undo(directory)
         _move([waiting], work, _ARRIVING)
     if arriving.exists():
         # An older release does not know ``unfinished/``, but refuses snapshots without a log.
@@ -200,6 +205,35 @@ def finish(directory: Path) -> Path | None:
     place = new_place(directory)
     _move([work], place.parent, place.name)
     return place
+
+
+def _move_parts_or_undo(directory: Path) -> None:
+    try:
+        _require_parts_movable(directory)  # Release 0.6.0 began a change without this check.
+    except StorageError:
+        _undo(directory)
+        raise
+    for path in _find(directory, _PARTS):
+        try:
+            _move([path], directory / UNFINISHED)
+        except OSError as error:
+            # Only the attempt shows whether overlayfs can rename a directory of a lower layer.
+            if error.errno not in (errno.EXDEV, errno.EBUSY):
+                raise
+            _undo(directory)
+            _refuse(path, f"cannot be renamed ({error.strerror})")
+
+
+def _undo(directory: Path) -> None:
+    """Reverse step 1, the log last. After a crash in here, the change is still at step 1."""
+    work = directory / UNFINISHED
+    moved = [path for path in work.iterdir() if path.name != _WAITING]
+    for path in moved:
+        if os.path.lexists(directory / path.name):
+            raise StorageError(f"{path}: cannot be moved back, because {directory} has another")
+    _move(sorted(moved, key=lambda path: path.name == LOG), directory)
+    _move([work], directory, _DRAFT)
+    shutil.rmtree(directory / _DRAFT, ignore_errors=True)
 
 
 def new_place(directory: Path) -> Path:
