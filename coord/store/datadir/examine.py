@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from coord.model.commands import END_ALL_SESSIONS
+from coord.model.commands import END_ALL_SESSIONS, EXPIRE_SESSION, REAP_NODE
 from coord.model.errors import CorruptionError
 from coord.store.datadir import former_cluster
 from coord.store.datadir.files import SNAPSHOT_SUFFIX, TREE_PREFIX
@@ -130,9 +130,10 @@ def _contents(env: Environment) -> Contents:
 
 
 def _is_write(row: Row) -> bool:
-    """Whether the entry changed a znode. A restore, which deletes the ephemeral ones, does not
-    count: it would make an old copy look newer than the data that clients have written since."""
-    return bool(row.wall_ms and (row.tail or row.spilled)) and row.kind != END_ALL_SESSIONS
+    """Whether a client changed a znode. What a restore or an expiry deletes does not count: it
+    would make an unused copy look newer than the data that clients have written since."""
+    is_automatic = row.kind in (END_ALL_SESSIONS, EXPIRE_SESSION, REAP_NODE)
+    return bool(row.wall_ms and (row.tail or row.spilled)) and not is_automatic
 
 
 def last_write_ms(txn: ReadTxn, tables: Tables) -> int:
