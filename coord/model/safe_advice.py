@@ -45,8 +45,8 @@ UNCONFIRMED_RESTORE: Final = (
     f"to give up the restored server's data, {rejoin_empty()}",
     (
         "to confirm the restore and lose the writes that it lacks, stop all servers, run"
-        " `coord restore DIR --dir DIR --replace` on the restored one, and continue with step 3 of"
-        " 'Restore a cluster' in docs/operations/recovery.md"
+        " `coord restore DIR --dir DIR --replace --confirm` on the restored one, and continue with"
+        " step 3 of 'Restore a cluster' in docs/operations/recovery.md"
     ),
 )
 """The two ways out for a restored server that has found a cluster running in its place."""

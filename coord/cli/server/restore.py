@@ -69,6 +69,13 @@ Exit codes:
     is_flag=True,
     help="Make a copy, for example to test a backup: do not contact former peers or wait.",
 )
+@click.option(
+    "--confirm",
+    "confirmed",
+    is_flag=True,
+    help="Confirm an earlier restore whose server found the former cluster running. Writes that"
+    " SOURCE lacks are lost.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def restore_command(
     source: Path,
@@ -79,6 +86,7 @@ def restore_command(
     revision_floor: int | None,
     session_wait_s: float | None,
     isolated: bool,
+    confirmed: bool,
     as_json: bool,
 ) -> None:
     """Create a new one-server cluster from a backup or a data directory.
@@ -93,7 +101,7 @@ def restore_command(
 
     Do not use this to repair one server of a running cluster; see `coord set-aside`. A restored
     server that finds its former cluster running does not serve. To confirm such a restore, stop
-    that cluster and run `coord restore DIR --dir DIR --replace`.
+    that cluster and run `coord restore DIR --dir DIR --replace --confirm`.
     """
     from coord.cli.common.backup_input import decompressed, is_export
     from coord.store.datadir.restore import restore
@@ -117,6 +125,7 @@ def restore_command(
             session_wait_ms=None if session_wait_s is None else round(session_wait_s * 1_000),
             isolated=isolated,
             replacing=replacing,
+            confirmed=confirmed,
         )
     if revision_floor is not None and revision_floor > clock_revision(wall_ms):
         output.note(

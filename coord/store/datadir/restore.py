@@ -155,6 +155,7 @@ def restore(
     session_wait_ms: int | None = None,
     isolated: bool = False,
     replacing: bool = False,
+    confirmed: bool = False,
 ) -> Restored:
     """Create the data directory of the only member of a new cluster.
 
@@ -162,6 +163,7 @@ def restore(
     to the id of that server, or of the backup's first member. With ``isolated``, the new cluster is
     a copy that does not replace the source's cluster. With ``replacing``, any data in
     ``directory`` is set aside once the restore has succeeded, and ``source`` may be ``directory``.
+    With ``confirmed``, the servers that were seen running after an earlier restore are forgotten.
 
     Raises ForeignDataError if ``directory`` is not empty, CorruptionError if the source is damaged,
     ConfigError if no safe revision is known, DirectoryInUseError or StorageError.
@@ -198,8 +200,8 @@ def restore(
             finally:
                 shutil.rmtree(scratch.path, ignore_errors=True)
         occupant = _occupant(directory, is_verified=is_own)
-        if occupant and not is_own and not isolated:
-            former = _in_place_of(occupant, former)
+        former = _in_place_of(occupant, former) if occupant else former
+        former = replace(former, seen_running=()) if confirmed or isolated else former
         if not isolated:
             former_cluster.write(target, former)
         make_log(target, member, cluster_id, meta)
@@ -322,7 +324,8 @@ def _in_place_of(
     if earlier and (earlier.seen_running or earlier.cluster == former.cluster):
         # A script may restore the backup before each start, which must not confirm the restore.
         peers = {**former.peers, **earlier.peers}
-        return replace(former, peers=peers, seen_running=earlier.seen_running)
+        seen = tuple(sorted({*former.seen_running, *earlier.seen_running}))
+        return replace(former, peers=peers, seen_running=seen)
     if occupant.cluster != former.cluster and len(members) > 1:
         # This server's clients use these peers. Those of the source may be at another site.
         return replace(former, peers={member.id: member.peer for member in members})
@@ -332,14 +335,12 @@ def _in_place_of(
 def _warnings(
     occupant: _Occupant | None, node_id: NodeId, former: former_cluster.FormerCluster
 ) -> Iterator[str]:
-    if occupant is None:
-        return
-    if occupant.cluster not in ("", former.cluster):
+    if occupant and occupant.cluster not in ("", former.cluster):
         yield (
             f"the source is of cluster {former.cluster}, but the directory belonged to cluster"
             f" {occupant.cluster}. Check that it is the right source; each restore changes the id"
         )
-    if occupant.node_id != node_id:
+    if occupant and occupant.node_id != node_id:
         yield (
             f"the directory belonged to server {occupant.node_id}, but is now that of server"
             f" {node_id}. If this host runs server {occupant.node_id}, repeat the command with"
@@ -430,16 +431,16 @@ def _former(
     cluster, voters = found.cluster_id.hex(), tuple(voter.id for voter in members.voters)
     peers = {member.id: member.peer for member in (*members.outgoing, *members.members)}
     wait_ms = max(SESSION_WAIT_MS_MIN, found.session_timeout_ms_max)
+    seen: tuple[NodeId, ...] = ()
     if source.is_dir() and (earlier := former_cluster.read(source)):
         # The source was itself restored, and these servers had not rejoined its cluster yet.
         peers = {**earlier.peers, **peers}
         if earlier.cluster and not earlier.replaced:
             # It has never served, so clients may still hold the locks of the cluster before it.
-            cluster, voters = earlier.cluster, earlier.voters
+            cluster, voters, seen = earlier.cluster, earlier.voters, earlier.seen_running
             wait_ms = max(wait_ms, earlier.session_wait_ms)
-    return former_cluster.FormerCluster(
-        cluster, peers, voters, wait_ms if session_wait_ms is None else session_wait_ms
-    )
+    wait_ms = wait_ms if session_wait_ms is None else session_wait_ms
+    return former_cluster.FormerCluster(cluster, peers, voters, wait_ms, seen_running=seen)
 
 
 # --- the tree ---------------------------------------------------------------------------------

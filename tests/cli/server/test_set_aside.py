@@ -156,17 +156,18 @@ def test_a_repeated_restore_still_waits_for_the_cluster_that_had_clients(data):
 
 
 @pytest.mark.slow
-def test_only_a_restore_in_place_confirms_an_earlier_one(data, tmp_path):
+def test_repeating_a_restore_does_not_confirm_it(data, tmp_path):
     """A start script may restore the backup again and again."""
     backup = shutil.copy(next(data.glob("snapshots/*.snapshot")), tmp_path)
     assert "warning" not in coord("restore", backup, "--dir", data, "--replace").output
     former_cluster.write(data, replace(former_cluster.read(data), seen_running=(2, 3)))
 
-    said = coord("restore", backup, "--dir", data, "--replace").stderr
-    assert said.count("warning") == said.count("not serve by itself") == 1
-    assert former_cluster.read(data).seen_running == (2, 3)
+    for source, target in (backup, data), (data, data), (data, tmp_path / "new"):
+        said = coord("restore", source, "--dir", target, "--replace").stderr
+        assert said.count("warning") == said.count("not serve by itself") == 1
+        assert former_cluster.read(target).seen_running == (2, 3)
 
-    assert "warning" not in coord(*in_place(data)).output
+    assert "warning" not in coord(*in_place(data), "--confirm").output
     assert former_cluster.read(data).seen_running == ()
 
 
@@ -201,6 +202,33 @@ def test_a_restore_does_not_make_the_data_look_newer(data):
     assert (before["unused_restore_of"], after["unused_restore_of"]) == (None, CLUSTER.hex())
 
 
+@pytest.mark.slow
+def test_an_expiry_does_not_make_the_data_look_newer(data):
+    store = DirectoryMachine(data).open()
+    index, early, late = (
+        store.log.last_index() + 1,
+        *(commands.STAMP.pack(n, n) for n in (7, 10**9)),
+    )
+    writes = [
+        Create("/ttl", b"", OPEN, CreateMode.PERSISTENT_TTL, 1),
+        Create("/lock", b"", OPEN, CreateMode.EPHEMERAL, 0),
+    ]
+    payloads = [
+        early + commands.open_session(10_000, b"", "10.0.0.1:1", "test"),
+        *(
+            early + commands.encode_write(it, index, 1, n, 0, None)
+            for n, it in enumerate(writes, 1)
+        ),
+        late + commands.expire_session(index, 1, {}),
+        late + commands.reap_node("/ttl", index + 1, index + 1),
+    ]
+    store.log.write([LogWrite([LogSlice(index, 1, EntryKind.NORMAL, payloads)])])
+    store.close(clean=True)
+
+    assert not {"/ttl", "/lock"} & znodes(data).keys()
+    assert json.loads(coord("verify", data, "--json").stdout)["tree"]["last_write_ms"] == 7
+
+
 @pytest.fixture
 def mount(tmp_path, monkeypatch):
     """Lists a directory as a bind mount of the root's device."""
@@ -223,6 +251,44 @@ def test_a_part_on_its_own_mount_is_refused_before_anything_moves(data, mount, p
     for command in set_aside, in_place:
         assert f"{part}: is on another mount" in coord(*command(data), code=74).output
     assert znodes(data) == before
+
+
+@pytest.mark.slow
+def test_a_rename_that_fails_within_a_mount_is_undone(data, monkeypatch):
+    before, rename = znodes(data), Path.rename
+
+    def as_on_overlayfs(path, target):
+        if path == data / "snapshots":
+            raise OSError(errno.EXDEV, "cross-device link")
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", as_on_overlayfs)
+    for command in set_aside, in_place:
+        assert "snapshots: cannot be renamed" in coord(*command(data), code=74).output
+        assert znodes(data) == before
+
+
+@pytest.mark.slow
+def test_a_move_that_an_older_release_could_not_finish_is_undone(data, mount):
+    before = znodes(data)
+    mount(data / "snapshots")
+    (data / "unfinished" / "waiting").mkdir(parents=True)
+    (data / "log").rename(data / "unfinished" / "log")
+    assert "stays in place" in coord(*set_aside(data), code=74).output
+    assert znodes(data) == before
+
+
+def test_a_quarantine_on_another_subvolume_is_refused(data, monkeypatch):
+    (data / "quarantine").mkdir()
+    stat = Path.stat
+
+    def as_on_btrfs(path, **options):
+        found = stat(path, **options)
+        return Mock(st_mode=found.st_mode, st_dev=-1) if path.name == "quarantine" else found
+
+    monkeypatch.setattr(Path, "stat", as_on_btrfs)
+    assert "another subvolume" in coord(*set_aside(data), code=74).output
+    assert "log" in names(data)
 
 
 @pytest.mark.slow
