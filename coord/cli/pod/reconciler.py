@@ -23,6 +23,7 @@ from coord.health.status_views import LinkFault, NodeView
 from coord.health.stopping import Probe, StopWait
 from coord.model.errors import CoordError
 from coord.node.peers.bootstrap import JOIN_ONLY
+from coord.store.datadir import former_cluster
 
 _IDLE_S: Final = 2.0
 _BUSY_S: Final = 0.25
@@ -75,6 +76,10 @@ class Reconciler:
                 probes = await server.probes(range(1, await api.replicas() + 1))
                 if any(it.ready for it in probes.values()) and recorded == await api.recorded():
                     await self._set_aside(cluster, cause, is_running=False)
+                    break
+                if not self._is_replaced and former_cluster.pending(server.config.node.dir):
+                    # This restore may be a mistake. Its cluster is recorded only once it serves, so
+                    # that the other pods can still start the recorded one.
                     break
                 if not self._is_replaced:
                     # An operator has restored this volume. Its peers wait for the record.

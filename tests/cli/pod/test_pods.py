@@ -280,6 +280,31 @@ def test_a_replaced_cluster_comes_back_only_with_its_first_volume(pods, is_api_d
     assert (pods.log(2).index("peer address") < pods.log(2).index("data aside")) == is_api_down
 
 
+def test_a_mistaken_restore_of_the_first_pod_does_not_replace_the_cluster(pods):
+    pods.declare(3)
+    for server in (1, 2, 3):
+        pods.start(server)
+    pods.wait_ready(1, 2, 3)
+    wait(pods.recorded)
+    old, directory = pods.recorded(), str(pods.root / "1/node")
+    pods.stop(1)
+    pods.run(2, "create", "/later", "kept")
+    coord("restore", directory, "--dir", directory, "--replace")
+    pods.stop(3)
+    wait(lambda: not probe(pods.addresses[2][2]).ready)
+
+    pods.start(1)
+    pods.wait_logged(1, "not serving")
+    assert pods.recorded() == old
+
+    pods.start(3)
+    pods.wait_ready(2, 3)
+    pods.stop(1)
+    pods.start(1)
+    pods.wait_ready(1)
+    assert "kept" in pods.run(1, "get", "/later")
+
+
 def test_a_damaged_log_is_left_to_the_server(tmp_path):
     """The pod must start it, so that it can report or repair the damage."""
     (tmp_path / "log").mkdir()
