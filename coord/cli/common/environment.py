@@ -1,9 +1,11 @@
-"""Warn of misspellings of the variables that a command reads. Settings are in ``coord.config``."""
+"""Warn of misspelled variables and empty credential files. Settings are in ``coord.config``."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import click
@@ -42,6 +44,11 @@ def warnings(ctx: click.Context) -> Iterator[str]:
         is_missing = ctx.get_parameter_source(read[meant]) is ParameterSource.DEFAULT
         if is_missing and not os.environ.get(meant) and not _is_setting(name):
             yield variables.describe(name, meant)
+    for file in map(ctx.params.get, ("auth_file", "zk_auth_file")):
+        # A pipe has no size, and /dev/null is the way to ask for no credentials.
+        with suppress(OSError):
+            if isinstance(file, Path) and file.is_file() and not file.stat().st_size:
+                yield f"{file} is empty, so the command starts without credentials from it"
 
 
 def _is_setting(name: str) -> bool:

@@ -211,6 +211,15 @@ def test_auth_file_may_be_named_by_a_variable(tmp_path: Path) -> None:
     assert [target.auth for target in cluster.targets] == [(("digest", "alice:secret"),), ()]
 
 
+def test_an_empty_auth_file_is_accepted_with_a_warning(tmp_path: Path) -> None:
+    (tmp_path / "empty").touch()
+    (tmp_path / "full").write_text("digest:alice:secret")
+    cluster = CommandCluster({"/a": b""})
+    for file, warnings in (tmp_path / "empty", 1), (tmp_path / "full", 0), ("/dev/null", 0):
+        result = _run(cluster, "get", "/a", "--auth-file", str(file))
+        assert (result.exit_code, result.stderr.count("is empty")) == (0, warnings)
+
+
 @pytest.mark.parametrize(
     ("content", "complaint"),
     [
