@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import json
 import urllib.request
+from contextlib import nullcontext
+from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
 
-from coord.cli.common import credentials, exits
+from coord.cli.common import ask, credentials, exits
 from coord.cli.root import root
-from coord.model.errors import ConfigError, OperationTimeoutError
+from coord.model.errors import AuthFailedError, ConfigError, NotReadyError, OperationTimeoutError
 from coord.model.features import FEATURE_LEVEL
 from coord_client import connect
 from tests.support.cluster.processes import HOST, ServedNode, free_port, initial_members
@@ -264,3 +266,32 @@ def test_an_operator_purges_a_leaked_value(coord_cluster):
 
     assert "hunter2" not in run("history", "/password", *hosts).stdout
     assert run("get", "/password", *hosts).stdout.strip() == "new"
+
+
+@pytest.mark.parametrize(
+    ("error", "leader", "retried"),
+    [
+        (NotReadyError, 2, ["b:1/app"]),
+        (AuthFailedError, 2, ["b:1/app"]),
+        (NotReadyError, 0, []),
+        (OperationTimeoutError, 2, []),
+    ],
+)
+def test_only_a_refused_change_moves_to_a_host_with_a_leader(monkeypatch, error, leader, retried):
+    """The commands failed at random while one of the hosts was waiting to be added."""
+    client, opened = AsyncMock(), []
+    client.admin.add_role.side_effect = [error("failed"), None]
+    answers = [
+        ask.Answer("a:1", ({"node": 1},)),
+        ask.Answer("b:1", ({"node": 2, "leader": leader},)),
+    ]
+    monkeypatch.setattr(ask, "answers_of", AsyncMock(return_value=answers))
+
+    def open_client(target):
+        opened.append(target.hosts)
+        return nullcontext(client)
+
+    result = CliRunner().invoke(root, "role add r --hosts a:1,b:1/app", obj=open_client)
+
+    assert opened == ["a:1,b:1/app", *retried]
+    assert (result.exit_code == 0) == bool(retried)
