@@ -52,6 +52,9 @@ CERTIFICATE_REMEDIES: Final = {
 }
 """By ``NodeView.cause``, for the failures that no other address would avoid."""
 _INITIAL: Final = "cluster.initial (--initial)"
+_FIRST_START: Final = ("restored: ", "imported: ")
+"""How the reasons for the timed waits of ``coord.app.cluster_replacement`` begin."""
+_HELD_IMPORT: Final = "not serving imported data"
 _STOP_NO_OTHER: Final = "do not stop or replace another server until the status is healthy"
 
 
@@ -341,6 +344,8 @@ def _one_cluster(
         return _led(views, leader, members, hidden)
     waiting = [view for view in up if view.waiting]
     if waiting and not voters:
+        if first := [view.id for view in waiting if view.waiting.startswith(_FIRST_START)]:
+            return _first_start(waiting, first)
         holders = [it for it in contacts(up) if it.has_data]
         has_cluster = holders or all(view.cluster for view in waiting)
         return _without_data(waiting, holders) if has_cluster else _waiting(waiting)
@@ -661,12 +666,25 @@ def _unproven(
     return None
 
 
+def _first_start(waiting: Sequence[NodeView], first: Sequence[int]) -> Diagnosis:
+    """Restored or imported data needs no peer, and one that starts with old data holds it up."""
+    return Diagnosis(
+        serving=False,
+        healthy=False,
+        leader=0,
+        headline=f"{servers_listed(first)} {_is(first)} waiting to start a new cluster",
+        reasons=tuple(f"server {view.id}: {view.waiting}" for view in waiting),
+        advice=("wait for it to serve, and do not start a server that still has its old data",),
+    )
+
+
 def _waiting(waiting: Sequence[NodeView]) -> Diagnosis:
     running = {view.id for view in waiting}
     faults = [fault for view in waiting for fault in view.link_faults]
     broken = [fault for fault in faults if fault.target in running or fault.is_refusal]
     advice = _remedies([it for it in faults if it in broken or it.cause is Cause.UNRESOLVED])
-    if absent := sorted({it.target for it in faults} - {it.target for it in broken}):
+    absent = sorted({it.target for it in faults} - {it.target for it in broken})
+    if absent and not any(view.waiting.startswith(_HELD_IMPORT) for view in waiting):
         advice.append(
             f"start {servers_listed(absent)} if stopped, or else check the network:"
             " a new cluster needs all of its initial members"

@@ -11,7 +11,7 @@ from coord.cli.cluster import upgrade_report
 from coord.cli.common.ask import Answer
 from coord.health.caught_up import unconfirmed_commit
 from coord.health.diagnosis import Diagnosis, diagnose, seats_of
-from coord.health.status_views import NodeView
+from coord.health.status_views import LinkFault, NodeView
 from coord.model.causes import Cause
 
 MEMBERS = [
@@ -480,3 +480,22 @@ def test_a_server_that_refuses_clients_is_not_healthy(reporter):
 
     assert (found.serving, found.healthy, found.is_only_degraded) == (True, False, False)
     assert found.headline == "serving, led by server 2, with server 3 refusing clients"
+
+
+@pytest.mark.parametrize(
+    ("why", "needs_peers"),
+    [
+        ("restored: waiting 10 s for the former cluster's sessions to expire", False),
+        ("imported: checking for 3 s that no peer runs another cluster", False),
+        ("not serving imported data: peers run another cluster", False),
+        ("waiting for the initial members", True),
+    ],
+)
+def test_restored_or_imported_data_needs_no_other_server(why, needs_peers):
+    """The advice was to start the old servers, which holds up a restore."""
+    view = _up(3, members=[], cluster="", why_no_leader=why)
+    fault = LinkFault(3, 1, "h1:2281", "Connection refused")
+    text = _text(diagnose([_down(1), replace(view, link_faults=(fault,))]))
+
+    assert why in text
+    assert ("start server 1" in text) is needs_peers
