@@ -42,7 +42,12 @@ def rejoin_empty(directory: object = "DIR") -> str:
 
 
 UNCONFIRMED_RESTORE: Final = (
-    f"to give up the restored server's data, {rejoin_empty()}",
+    (
+        "to give up the restored server's data, start the other servers if they are stopped, and"
+        " check that `coord status` shows a leader and a healthy majority of the voters. Only then"
+        " stop the restored server, move its data aside with `coord set-aside --dir DIR`, and start"
+        " it with --join"
+    ),
     (
         "to confirm the restore and lose the writes that it lacks, stop all servers, run"
         " `coord restore DIR --dir DIR --replace --confirm` on the restored one, and continue with"

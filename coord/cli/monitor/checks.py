@@ -17,6 +17,7 @@ from coord.health import diagnosis, status_views
 from coord.health.reports import Diagnostics, LimitName
 from coord.model.histogram import quantile
 from coord.model.limits import MIB, SPACE_RESERVE_BYTES
+from coord.model.safe_advice import UNCONFIRMED_RESTORE
 from coord.model.text import servers_listed
 from coord.tls.expiry import expiring
 
@@ -141,7 +142,10 @@ def _members(reports: Sequence[Report]) -> Results:
     found, silent = health(reports), _connected_but_silent(reports)
     if not found.healthy or found.outsiders:
         message = "; ".join([found.headline, *found.reasons])
-        yield Result(WARNING if found.serving else CRITICAL, message, "; ".join(found.advice))
+        level, confirm = WARNING if found.serving else CRITICAL, UNCONFIRMED_RESTORE[-1]
+        yield Result(level, message, "; ".join(it for it in found.advice if it != confirm))
+        if confirm in found.advice:  # It is the opposite of the other remedy, not its next step.
+            yield Result(level, "alternatively, the restored data can be kept", confirm)
     elif not silent:
         yield Result(OK, found.headline)
     if not found.serving:
@@ -440,13 +444,18 @@ def _certificates(report: Report) -> Results:
         # By itself this is no fault: a CA may have been removed in order to lock someone out.
         note = "; client handshakes have lately failed because of an unknown CA"
         for ca in tls["dropped_cas"]:
-            message = f"clients are refused since the CA {ca} was replaced without an overlap"
+            message = (
+                f"the CA {ca} was replaced without an overlap, and a client handshake failed"
+                " because of an unknown CA in the last 5 minutes"
+            )
             remedy = (
-                "give every client a new certificate and ca.crt; with cert-manager, see"
-                " docs/operations/kubernetes.md"
+                "give a new certificate and ca.crt to any client that still lacks them; with"
+                " cert-manager, see docs/operations/kubernetes.md"
             )
             found.append(Result(WARNING, message, remedy))
     first_ms = min(tls["expires_ms"], tls["ca_expires_ms"] or tls["expires_ms"])
+    if first_ms < tls["expires_ms"]:
+        note = f", when the CA expires{note}"
     yield from found or [Result(OK, f"valid until {moment(first_ms)[:10]}{note}")]
 
 

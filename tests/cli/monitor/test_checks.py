@@ -8,6 +8,7 @@ from coord.cli.cluster import tls_report
 from coord.cli.cluster.reports import Report
 from coord.cli.monitor.checks import CHECKS, CRITICAL, NOT_CHECKED, OK, WARNING, examine
 from coord.model.causes import Cause
+from coord.model.safe_advice import UNCONFIRMED_SUFFIX
 from tests.cli.monitor.reports import (
     BOUNDS,
     GIB,
@@ -287,3 +288,25 @@ def test_a_removed_server_is_not_a_network_problem():
     (warning,) = [it for it in found if it.level != OK]
     assert warning.servers == (4,)
     assert "removed" in warning.message
+
+
+@pytest.mark.parametrize(("ca_days", "is_named"), [(31, True), (365, False)])
+def test_a_ca_that_expires_first_is_named(ca_days, is_named):
+    (result,) = examine([report(3, **_tls(90, ca_days))])["certificates"]
+    assert ("when the CA expires" in result.message) is is_named
+
+
+def test_refused_handshakes_are_reported_as_past():
+    changes = _tls(99, meets_unknown_ca=True, dropped_cas=["CN=a"])
+    (result,) = examine([report(3, **changes)])["certificates"]
+    assert "in the last 5 minutes" in result.message
+
+
+def test_the_two_ways_out_of_a_held_restore_are_separate():
+    why = f"not serving{UNCONFIRMED_SUFFIX}"
+    status = status_of(3, members=[], cluster="", leader=0, why_no_leader=why)
+    give_up, confirm = (it.remedy for it in examine([report(3, status)])["members"])
+
+    assert give_up.index("start the other") < give_up.index("leader") < give_up.index("set-aside")
+    assert "coord restore" not in give_up
+    assert "--confirm" in confirm
