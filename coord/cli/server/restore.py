@@ -146,6 +146,8 @@ def restore_command(
             f"  its first start waits {made.session_wait_ms / 1_000:g} s for old sessions to expire"
         )
     show_quarantine(directory, made.set_aside)
+    if not isolated:
+        click.echo("  → stop all servers of the old cluster before this one starts")
     others = "" if isolated else "; start the others with --join and add them"
     click.echo(f"  → start it as server {made.member.id}{others}")
 

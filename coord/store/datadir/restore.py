@@ -209,7 +209,8 @@ def restore(
         made = Restored(
             member, cluster_id, found.term, found.index, meta.index, wait_ms, written_ms
         )
-        return replace(made, warnings=tuple(_warnings(occupant, member.id, former)))
+        warnings = _warnings(occupant, member.id, former, is_id_given=node_id is not None)
+        return replace(made, warnings=tuple(warnings))
 
     if replacing:
         _create(directory)
@@ -333,14 +334,19 @@ def _in_place_of(
 
 
 def _warnings(
-    occupant: _Occupant | None, node_id: NodeId, former: former_cluster.FormerCluster
+    occupant: _Occupant | None,
+    node_id: NodeId,
+    former: former_cluster.FormerCluster,
+    *,
+    is_id_given: bool,
 ) -> Iterator[str]:
     if occupant and occupant.cluster not in ("", former.cluster):
         yield (
             f"the source is of cluster {former.cluster}, but the directory belonged to cluster"
             f" {occupant.cluster}. Check that it is the right source; each restore changes the id"
         )
-    if occupant and occupant.node_id != node_id:
+    # The id of a restore that has never served may be the mistake that --id now corrects.
+    if occupant and occupant.node_id != node_id and not (occupant.pending and is_id_given):
         yield (
             f"the directory belonged to server {occupant.node_id}, but is now that of server"
             f" {node_id}. If this host runs server {occupant.node_id}, repeat the command with"

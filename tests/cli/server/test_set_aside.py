@@ -187,6 +187,15 @@ def test_a_restore_over_another_cluster_warns_and_watches_that_clusters_peers(da
 
 
 @pytest.mark.slow
+def test_correcting_the_id_of_a_restore_gives_no_warning(data, tmp_path):
+    backup = shutil.copy(next(data.glob("snapshots/*.snapshot")), tmp_path)
+    command = ("restore", backup, "--dir", data, "--replace")
+    assert "stop all servers of the old cluster" in coord(*command).stdout
+    assert "warning" not in coord(*command, "--id", 2).stderr
+    assert "repeat the command with --id 2" in coord(*command).stderr
+
+
+@pytest.mark.slow
 def test_a_backup_replaces_a_damaged_log(data):
     (data / "log" / "data.mdb").write_bytes(b"damage" * 4_096)
     coord("restore", next(data.glob("snapshots/*.snapshot")), "--dir", data, "--replace")
