@@ -227,6 +227,7 @@ def test_json_warnings_do_not_wait_for_the_end_of_a_long_command(line, coord_clu
 )
 def test_a_misspelled_variable(name, meant, monkeypatch):
     monkeypatch.setenv(f"COORD_{name}", "file")
+    Path("file").write_text("digest:alice:secret")
 
     assert f"COORD_{name} is ignored; did you mean COORD_{meant}?" in parse_line("ls /")[1]
     assert parse_line(f"ls / --{meant.lower().replace('_', '-')} file")[1] == ""

@@ -300,13 +300,26 @@ def test_an_alias_is_an_internal_service_whose_name_the_servers_accept():
     assert names <= set(accepted.split(","))
 
 
+def test_the_manuals_ca_survives_its_renewal():
+    """It keeps its key, and certificates of 90 days get the renewed CA before the old one ends."""
+    page = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
+    (manifest,) = re.findall(r"(?s)```yaml\n(apiVersion.*?)```", page)
+    signer, ca, issuer = yaml.safe_load_all(manifest)
+    spec = ca["spec"]
+
+    assert spec["privateKey"]["rotationPolicy"] == "Never"
+    assert 90 * 24 < int(spec["renewBefore"][:-1]) < int(spec["duration"][:-1])
+    assert spec["issuerRef"]["name"] == signer["metadata"]["name"]
+    assert issuer["spec"]["ca"]["secretName"] == spec["secretName"]
+
+
 @pytest.mark.needs("helm", "kubernetes_validate")
 def test_the_manuals_examples_take_effect_and_are_valid(tmp_path):
     """Each text of an example appears in the objects, and their service accounts exist."""
     page = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
     base = "backup.schedule=@hourly,backup.claim=backups"
     distinct = set()
-    for example in map(yaml.safe_load, re.findall(r"(?s)```yaml\n(.*?)```", page)):
+    for example in map(yaml.safe_load, re.findall(r"(?s)```yaml\n(?!apiVersion)(.*?)```", page)):
         objects = render(example, base=base)
         texts = [json.dumps(it) for it in objects.values()]
         distinct.update(texts)

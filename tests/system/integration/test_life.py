@@ -381,7 +381,7 @@ class Life:
         await host.stop()
         await other.stop()
         host.start()
-        said = await self.desk.poll("coord status", lambda it: "newer data" in it, codes=[69])
+        said = await self.desk.poll("coord status", lambda it: "not serving" in it, codes=[69])
         assert "coord set-aside" in said
         assert "to confirm the restore" in said
         other.start()
