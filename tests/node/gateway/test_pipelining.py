@@ -188,6 +188,7 @@ def test_lost_connections_leave_room_for_others(single):
     assert zoo(single).ok(exists("/b")).stat()["version"] == 10
 
 
+@pytest.mark.uncompiled
 def test_a_batch_that_is_applied_again_answers_each_read_once(single, monkeypatch):
     peer, machine = zoo(single), single.store.machine
     xids, _ = send_uncommitted(peer, put("/a", b"1"), get("/a"), put("/a", b"2"))
@@ -243,6 +244,7 @@ def test_replies_that_outgrow_their_estimate_behind_events_are_limited(single, r
 
 
 @pytest.mark.slow
+@pytest.mark.uncompiled
 def test_many_sessions_still_share_batches():
     single = Single()
     peers, machine = [zoo(single) for _ in range(200)], single.store.machine
