@@ -328,3 +328,14 @@ def test_a_read_must_not_see_a_later_write_of_its_session(outcome, is_native):
 
     (problem,) = revision_order.check(made.history)
     assert problem.startswith("revision_order/later-write")
+
+
+def test_a_native_write_without_a_number_is_not_taken_for_an_earlier_equal_one():
+    made = Handmade()
+    session = made.open_session()
+    made.history.sessions[session] = SessionLife(session, 10_000, is_numbered=True)
+    write, read = made.create("/lock"), made.get("/data")
+    read.session = session
+    made.history.ops.append(replace(write, seq=0, outcome=Outcome.INFO))
+
+    assert revision_order.check(made.history) == []

@@ -308,7 +308,10 @@ def _check_later_writes(history: History, executed: Executed) -> list[str]:
     """A read must precede every later write of its session. The log gives the write's position,
     so the rule covers writes whose outcome the client never learned."""
     unnumbered = _Unnumbered(history)
-    matched = {id(op): answer for answer in executed.values() if (op := unnumbered.find(answer))}
+    # A native write without a number had no effect, even if the log has an equal request.
+    zookeeper = {session for session, it in history.sessions.items() if not it.is_numbered}
+    answers = [it for it in executed.values() if it.session in zookeeper]
+    matched = {id(op): answer for answer in answers if (op := unnumbered.find(answer))}
     problems = []
     newest: dict[int, Op] = {}
     for op in history.ops:
