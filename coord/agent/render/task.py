@@ -176,7 +176,8 @@ class _Renderer:
             self.wake()
 
     def inspect(self) -> asyncio.Future[None] | None:
-        return self._drift.inspect() if self._drift and not self.is_updating else None
+        may_change = self.is_updating or self.group.is_reloading
+        return self._drift.inspect() if self._drift and not may_change else None
 
     def remember_file(self) -> None:
         """The check and reload commands may edit or move the file, so expect what they left."""
@@ -407,6 +408,7 @@ class _Group:
         self.command: Final = command
         self._interval = ReloadInterval(command)
         self.members: list[_Renderer] = []
+        self.is_reloading = False
         self.lock = asyncio.Lock()
         """A check or a reload must not see another member's file before that has passed its own."""
 
@@ -460,9 +462,11 @@ class _Group:
         async with self._interval.turn(interval_s):
             # The command may also edit the files that this update has not written.
             others = [it for it in self.members if not it.is_updating and it.is_intact()]
+            self.is_reloading = True
             try:
                 failure = await failure_of(self.command, timeout_s)
             finally:
+                self.is_reloading = False
                 for each in others:
                     each.remember_file()
         for each in due:

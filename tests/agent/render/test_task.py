@@ -364,12 +364,18 @@ async def test_a_shared_reload_command_may_change_every_file(
 ):
     """A reload for one file left the other's task "failing". It must not hide an edit either."""
     monkeypatch.chdir(tmp_path)
-    command = "echo more >> first"
+    wait = "if [ -e second ]; then touch running; while [ -e running ]; do sleep 0.05; done; fi"
+    command, running = f"echo more >> first; {wait}", tmp_path / "running"
     async with Renderer(client, tmp_path / "first", "ours", reload=command) as first:
         await first.wait_said("reloaded")
         if is_edited:
             first.dest.write_text("mine")
         async with Renderer(client, tmp_path / "second", "ours", reload=command) as second:
+            await wait_until(running.exists)
+            if inspection := first.report.hooks.inspect():
+                await inspection
+            assert is_edited or first.state == "current"
+            running.unlink()
             await second.wait_said("reloaded")
         await first.report.hooks.inspect()
         assert first.state == ("failing" if is_edited else "current")
