@@ -130,6 +130,7 @@ class Servers(ABC):
 
     def start(self) -> None:
         """Start all and wait until they serve. Raises ServersError."""
+        self._require_free_ports()
         try:
             for number in range(self.count):
                 self.prepare(number)
@@ -138,6 +139,14 @@ class Servers(ABC):
         except ServersError as error:
             self.stop()
             raise ServersError(f"{error}\n{self.last_words()}") from error
+
+    def _require_free_ports(self) -> None:
+        """Another cluster on the client ports would pass for this one, and receive its load."""
+        for port in (self.port + it for it in range(self.count) if self.host(it) == HOST):
+            try:
+                socket.create_server((HOST, port)).close()
+            except OSError as error:
+                raise ServersError(f"{error.strerror}; choose another --port") from error
 
     def spawn(self, number: int) -> None:
         """Start one server that does not run; does not wait for it."""

@@ -9,6 +9,7 @@ import math
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from functools import partial
@@ -505,6 +506,13 @@ def test_a_system_can_have_two_clusters_that_fail_separately(monkeypatch):
     campaign.run([block], 0, records.append)
 
     assert [it["figures"].get("port") for it in records] == [0, None, 0] * 2
+
+
+def test_a_program_that_already_has_the_port_is_not_measured(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        servers = Coord(tmp_path, other.getsockname()[1], 1)
+        with pytest.raises(ServersError, match="choose another --port"):
+            servers.start()
 
 
 @pytest.mark.integration
