@@ -55,7 +55,10 @@ def _leader_is_impatient(cluster: Cluster) -> None:
 
     def sabotage(member: Member) -> None:
         assert member.node is not None
-        member.node.liveness.expiry._policy._grace_ms = -1_500
+        # The policy's own grace period must stay, because it also defines a pause of the leader.
+        tracker = member.node.liveness.expiry._policy._tracker
+        overdue = tracker.overdue
+        tracker.overdue = lambda now_ms, _grace_ms, most: overdue(now_ms, -1_500, most)
 
     cluster.sabotage = sabotage
 
