@@ -168,6 +168,12 @@ def pytest_xdist_make_scheduler(config, log):
     return _ByGroupOrFile(config, log) if config.getoption("dist") == "loadgroup" else None
 
 
+def pytest_itemcollected(item):
+    """Several exhaustive tests compute for a minute, and for three beside other workers."""
+    if item.get_closest_marker("exhaustive") and not item.get_closest_marker("timeout"):
+        item.add_marker(pytest.mark.timeout(600))
+
+
 def pytest_report_header():
     """Explain the import errors of a plain ``pytest`` in the environment of ``make test``."""
     if importlib.util.find_spec("schemathesis") is None:
