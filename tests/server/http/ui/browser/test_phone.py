@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from coord.model.acl import ALL, OPEN, Acl
@@ -29,13 +27,20 @@ CUT_OFF = """() => {
   };
   return [...parts].filter(isCut).map((part) => `${part.tagName} ${part.textContent}`);
 }"""
+HEADING = """(pattern) => {
+  const cell = [...document.querySelectorAll("td")].find((it) => it.textContent.match(pattern));
+  return cell && getComputedStyle(cell, "::before").content;
+}"""
 LONG = "a_long_name_without_any_place_to_break_it_" * 2
 
 
-def heading_of(page, text):
-    """The heading that is shown above the first cell with this text."""
-    cell = page.locator("td").filter(has_text=text).first
-    return cell.evaluate("it => getComputedStyle(it, '::before').content")
+def heading_of(page, pattern):
+    """The heading that is shown above the first cell whose text matches.
+
+    One script finds the cell and reads its style. A locator takes two steps, between which the
+    view can replace the cell, and a detached cell has no style.
+    """
+    return page.wait_for_function(HEADING, arg=pattern).json_value()
 
 
 @pytest.mark.parametrize(("width", "height"), [(390, 844), (320, 568), (1024, 768)])
@@ -77,7 +82,7 @@ def test_nothing_is_cut_off(tab, cluster, client, width, height):
             tab.open(f"#/{route}")
             check(text)
             if route == "services" and width < height:
-                assert heading_of(page, re.compile("^unhealthy")) == '"Status"'
+                assert heading_of(page, "^unhealthy") == '"Status"'
             if route == "cluster":
                 assert heading_of(page, "leader") == '"Role"'
             if route.endswith("history"):

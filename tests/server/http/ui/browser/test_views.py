@@ -72,13 +72,14 @@ def test_a_list_stays_where_it_was_scrolled_to(
         ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client=f"reader-{number}")
     tab.page.set_viewport_size({"width": 1200, "height": 300})
     page = tab.open("#/sessions")
-    listed = page.locator(".tall.is-open")
+    # A locator could act on a list that the view has just replaced.
+    listed = "document.querySelector('.tall.is-open')"
     panel(page, "Open").get_by_text("reader-11").wait_for(state="attached")
-    listed.evaluate("it => it.scrollTo(0, 40)")
+    page.evaluate(f"{listed}.scrollTo(0, 40)")
     ask(cluster, "POST", "/v1/sessions", timeout_ms=60_000, client="late reader")
     # Two, if the wish to open it went to the leader again: nobody has the other, and it expires.
     panel(page, "Open").get_by_text("late reader").first.wait_for(state="attached")
-    assert listed.evaluate("it => it.scrollTop") == 40
+    assert page.evaluate(f"{listed}.scrollTop") == 40
 
 
 def test_why_a_session_expired(tab: Tab, cluster: PageCluster, client: SyncClient) -> None:
