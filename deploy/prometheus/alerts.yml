@@ -222,7 +222,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "no backup has succeeded for {{ $value | humanizeDuration }}"
-          description: "Read the output of `coord backup`. On Kubernetes, read the logs of the coord-backup pods."
+          description: "Read the output of `coord backup`; for the timer, run `journalctl -u coord-backup`. On Kubernetes, read the logs of the coord-backup pods."
 
       - alert: CoordAuditRecordsDropped
         expr: increase(coord_audit_dropped_records_total{job="coord"}[5m]) > 0
