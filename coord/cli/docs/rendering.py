@@ -4,24 +4,43 @@ from __future__ import annotations
 
 import posixpath
 import textwrap
+from collections import Counter
 from typing import Final
 
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.markdown import Markdown, TableElement
 from rich.table import Table
+from rich.text import Text
 
 _CODE: Final = "\N{OBJECT REPLACEMENT CHARACTER}"
 
 
 class _Table(TableElement):
-    """Wraps a word that is wider than its column, where Rich would cut it off."""
+    """Shows each cell on a line of its own if the columns are too narrow for their words.
+
+    Rich would cut off or split such a word, and the pager could not find it.
+    """
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         for part in super().__rich_console__(console, options):
-            if isinstance(part, Table):
-                for column in part.columns:
-                    column.overflow = "fold"
-            yield part
+            if isinstance(part, Table) and _is_cut(part, console, options):
+                yield from _records(part)
+            else:
+                yield part
+
+
+def _is_cut(table: Table, console: Console, options: ConsoleOptions) -> bool:
+    cells = (str(it) for column in table.columns for it in (column.header, *column.cells))
+    shown = "".join(it.text for it in console.render(table, options))
+    return bool(Counter(" ".join(cells).split()) - Counter(shown.split()))
+
+
+def _records(table: Table) -> RenderResult:
+    for row in zip(*(column.cells for column in table.columns), strict=True):
+        yield Text()
+        for column, cell in zip(table.columns, row, strict=True):
+            if isinstance(cell, Text) and cell:
+                yield Text.assemble((f"{column.header}: " if column.header else "", "bold"), cell)
 
 
 class _Page(Markdown):

@@ -143,6 +143,19 @@ def test_a_narrow_terminal_breaks_no_command_and_cuts_off_no_word(monkeypatch):
     assert text.count("x") == 50
 
 
+@pytest.mark.parametrize(("columns", "has_columns"), [("40", False), ("200", True)])
+def test_a_name_in_a_table_stays_whole_for_the_pagers_search(columns, has_columns, monkeypatch):
+    monkeypatch.setenv("COLUMNS", columns)
+    name = "coord_audit_dropped_records_total"
+    page = f"| metric | kind | meaning |\n|-|-|-|\n| `{name}` | counter | {'lost ' * 20} |\n"
+
+    text = click.unstyle(render(page, "page.md"))
+
+    assert name in text
+    assert text.count("lost") == 20
+    assert bool(re.search(f"{name} +counter", text)) == has_columns
+
+
 @pytest.mark.slow
 def test_a_terminal_gets_a_formatted_page_in_the_pager(tmp_path):
     paged = tmp_path / "paged"
