@@ -81,7 +81,7 @@ def add_command(
     accounts.report(target, "user", name, "created")
     if not roles:
         command = f"coord user update {shlex.quote(name)} --add-role ROLE"
-        output.note(f"{name} has no access yet: run `{command}`")
+        output.note(f"{name} has no role yet; if it needs access to znodes, run `{command}`")
     if not status.get("auth_required"):
         output.note("roles do not restrict anonymous clients: set auth.required on every server")
 
