@@ -5,6 +5,7 @@ Exit codes are listed in ``exits.py`` and in ``docs/reference/cli.md``.
 
 from __future__ import annotations
 
+import errno
 import importlib
 import os
 from typing import Any, Final, NamedTuple
@@ -200,6 +201,13 @@ class Root(click.Group):
             ctx.exit(exits.INTERRUPTED)
         except ModuleNotFoundError as error:
             raise _missing_extra(ctx.invoked_subcommand or "coord", error) from error
+        except OSError as error:
+            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+                raise
+            output.flush_or_discard()
+            output.note(f"coord: cannot write {error.filename or 'on this host'}: {error.strerror}")
+            # The work may be done, and STORAGE would tell a script that the data is damaged.
+            ctx.exit(exits.SOFTWARE)
         except MemoryError:
             pass  # The traceback holds the memory that is needed to report this.
         finally:

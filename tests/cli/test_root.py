@@ -6,6 +6,7 @@ import importlib
 import json
 import re
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any, NoReturn
@@ -193,3 +194,17 @@ def test_shell_completion_lists_options() -> None:
     env = {"_COORD_COMPLETE": "bash_complete", "COMP_WORDS": "coord set --par", "COMP_CWORD": "2"}
 
     assert CliRunner().invoke(root, env=env, prog_name="coord").output == "plain,--parents\n"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
+@pytest.mark.parametrize("words", ["version", "docs tls"])
+def test_output_to_a_full_disk_gives_one_line_and_no_traceback(words, monkeypatch):
+    """Short output stays in Python's buffer after the failure, and long output does not."""
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    command = ["sh", "-c", f'"$0" -m coord {words} >/dev/full', sys.executable]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 70
+    (line,) = done.stderr.splitlines()
+    assert "No space left on device" in line

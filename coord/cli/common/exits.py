@@ -26,7 +26,7 @@ DATA: Final = 65
 UNAVAILABLE: Final = 69
 """No node could serve this now (unreachable, no leader, overloaded): it did not happen."""
 SOFTWARE: Final = 70
-"""A fault in coord itself."""
+"""A fault in coord itself, or no memory or disk space left for the command."""
 SYSTEM: Final = 71
 """``verify``: the process that checks the data could not run."""
 STORAGE: Final = 74

@@ -157,8 +157,20 @@ def until_pipe_closes() -> Iterator[None]:
     try:
         yield
     except BrokenPipeError:
-        # Python flushes standard output again at exit.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _discard()
+
+
+def flush_or_discard() -> None:
+    """Leave no output behind that Python would fail to write at exit."""
+    try:
+        click.echo(nl=False)
+    except OSError:
+        _discard()
+
+
+def _discard() -> None:
+    # Python flushes standard output again at exit.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def raw_value(data: bytes) -> None:
