@@ -8,6 +8,8 @@ from __future__ import annotations
 import errno
 import importlib
 import os
+import sys
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import click
@@ -183,6 +185,20 @@ class Root(click.Group):
             text = f"{error.format_message()} Did you mean {close[0]!r}?"
             raise click.UsageError(text, ctx=ctx) from error
 
+    def main(self, *args: Any, **kwargs: Any) -> Any:
+        """Report a full disk, which can also interrupt the help or the report of another error."""
+        try:
+            return super().main(*args, **kwargs)
+        except OSError as error:
+            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+                raise
+            place = error.filename or "on this host"
+            with suppress(OSError):
+                output.note(f"coord: cannot write {place}: {error.strerror}")
+            output.flush_or_discard()
+            # The work may be done, and STORAGE would tell a script that the data is damaged.
+            sys.exit(exits.SOFTWARE)
+
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command; every error this product raises ends in its exit code."""
         try:
@@ -201,13 +217,6 @@ class Root(click.Group):
             ctx.exit(exits.INTERRUPTED)
         except ModuleNotFoundError as error:
             raise _missing_extra(ctx.invoked_subcommand or "coord", error) from error
-        except OSError as error:
-            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
-                raise
-            output.flush_or_discard()
-            output.note(f"coord: cannot write {error.filename or 'on this host'}: {error.strerror}")
-            # The work may be done, and STORAGE would tell a script that the data is damaged.
-            ctx.exit(exits.SOFTWARE)
         except MemoryError:
             pass  # The traceback holds the memory that is needed to report this.
         finally:

@@ -197,7 +197,7 @@ def test_shell_completion_lists_options() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
-@pytest.mark.parametrize("words", ["version", "docs tls"])
+@pytest.mark.parametrize("words", ["--version", "docs tls"])
 def test_output_to_a_full_disk_gives_one_line_and_no_traceback(words, monkeypatch):
     """Short output stays in Python's buffer after the failure, and long output does not."""
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
@@ -208,3 +208,14 @@ def test_output_to_a_full_disk_gives_one_line_and_no_traceback(words, monkeypatc
     assert done.returncode == 70
     (line,) = done.stderr.splitlines()
     assert "No space left on device" in line
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
+@pytest.mark.parametrize(("words", "unbuffered"), [("version", "1"), ("no-such-command", "")])
+def test_a_full_disk_has_its_exit_code_if_the_message_is_lost_too(words, unbuffered, monkeypatch):
+    """A successful write exited with 1, which promises that nothing was changed."""
+    monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
+    command = ["sh", "-c", f'"$0" -m coord {words} >/dev/full 2>&1', sys.executable]
+
+    assert subprocess.run(command, check=False).returncode == 70

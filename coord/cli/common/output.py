@@ -157,20 +157,21 @@ def until_pipe_closes() -> Iterator[None]:
     try:
         yield
     except BrokenPipeError:
-        _discard()
+        _discard(sys.stdout.fileno())
 
 
 def flush_or_discard() -> None:
     """Leave no output behind that Python would fail to write at exit."""
-    try:
-        click.echo(nl=False)
-    except OSError:
-        _discard()
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except OSError:
+            _discard(stream.fileno())
 
 
-def _discard() -> None:
-    # Python flushes standard output again at exit.
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+def _discard(descriptor: int) -> None:
+    # Python flushes the standard streams again at exit.
+    os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
 
 
 def raw_value(data: bytes) -> None:
