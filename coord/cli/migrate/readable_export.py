@@ -81,4 +81,5 @@ def _print(text: bytearray) -> None:
             sys.stdout.buffer.write(text)
             sys.stdout.buffer.flush()
     except OSError as error:
+        output.flush_or_discard()
         raise StorageError(f"standard output: {error.strerror}") from error

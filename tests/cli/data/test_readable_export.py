@@ -6,6 +6,8 @@ import gzip
 import json
 import re
 import shlex
+import subprocess
+import sys
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -280,3 +282,15 @@ def test_import_names_the_command_that_loads_an_export(site, words):
     write({})
     result = site.run("import", *words, code=exits.USAGE)
     assert "coord load PATH app.json" in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
+def test_a_small_export_redirected_to_a_full_disk_keeps_its_exit_code(site, monkeypatch):
+    """The text stayed in Python's buffer, which failed again at exit and made the code 120."""
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    script = '"$0" -m coord export --hosts "$1" --readable - >/dev/full'
+
+    done = subprocess.run(["sh", "-c", script, sys.executable, site.hosts], check=False)
+
+    assert done.returncode == exits.STORAGE
