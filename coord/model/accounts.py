@@ -177,10 +177,10 @@ class Accounts:
         return islice(keys, bisect_right(keys, after), None)
 
     def changes_since(self, old: Accounts) -> set[str]:
-        """Names that identify the logins whose access may have changed since ``old``: users,
-        subjects and tokens (as "token:ID").
+        """Return the names of the logins whose access may have changed since ``old``.
 
-        A changed user's tokens are left out, because a token login also depends on the user's name.
+        A name is a user name, a certificate's subject, a Kerberos name or "token:ID". The tokens
+        of a changed user are not listed, because the user's name also matches their logins.
         """
         # ``is not`` is a shortcut: an unedited role normally keeps its dict, and != is slower.
         roles = {

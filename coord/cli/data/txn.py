@@ -34,9 +34,11 @@ def txn_command(target: Target, operations: tuple[str, ...], inherit: bool | Non
 
     A JSON object or array is stored as written. Put any other value in single or double quotes if
     it contains spaces, quotes or backslashes; in double quotes, write \" and \\. The enclosing
-    quotes are not stored, so a JSON string needs two pairs, as in '"on"'. Other quotes and
-    backslashes are removed as in a shell, with a warning if they may be data. A value that starts
-    with { or [ is refused if it would lose quotes and not be JSON.
+    quotes are not stored, so a JSON string needs two pairs, as in '"on"'.
+
+    Quotes and backslashes inside an unquoted value are removed as in a shell, so C:\dir becomes
+    C:dir. You get a warning if they look like part of the value. Invalid JSON that would lose its
+    quotes in this way, such as {"a":b}, is refused.
 
     \b
     Operations:
@@ -48,8 +50,9 @@ def txn_command(target: Target, operations: tuple[str, ...], inherit: bool | Non
       delete PATH [VERSION]                delete the znode, if at this version
 
     FIELD is exists, value, version, mzxid, czxid or children. RELATION is =, !=, < or >. OPERAND
-    is true or false for exists, a text for value, and a number for the other fields. A new
-    znode has version 0, so test for a missing one with 'compare PATH exists = false'.
+    is true or false for exists, a text for value, and a number for the other fields. To test
+    that a znode is missing, use 'compare PATH exists = false'. Unlike in etcd, version 0 does not
+    mean missing: it is the version of a new znode.
 
     \b
     Examples:
