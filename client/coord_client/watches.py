@@ -178,7 +178,8 @@ class Subscription:
         self._wants_listing = listing
         self._resume: tuple[Any, int] | None = None
         self._beginning: tuple[Any, int] | None = None
-        """The value of ``WatchTable.position()`` when the stream started or last started over."""
+        """``WatchTable.position()`` when the stream started or last started over. Recording it
+        waits until the history id is known."""
         self._listed: list[ListedNode] = []
         self._listing_xid = 0
         self._parts: list[WatchChange] = []
@@ -354,7 +355,7 @@ class Subscription:
 
     @property
     def is_listening(self) -> bool:
-        """Whether the watch is registered, and no listing is outstanding."""
+        """Whether the latest connection has the watch, and no listing is outstanding."""
         return self.watch_id != 0 and self._held_back is None
 
     async def wait_established(self) -> None:
@@ -436,7 +437,7 @@ class ChangeFeed(Subscription):
 
     @property
     def is_synced(self) -> bool:
-        """Whether :meth:`sync` has succeeded since the watch was last registered."""
+        """Whether :meth:`sync` has succeeded under the current ``watch_id``."""
         return self.watch_id == self._synced_id != 0
 
     async def sync(self, send_sync: Callable[[], Awaitable[int]]) -> bool:
@@ -560,7 +561,7 @@ class WatchStream:
 
     @property
     def is_listening(self) -> bool:
-        """Whether the watch is registered, and no listing is outstanding.
+        """Whether the latest connection has the watch, and no listing is outstanding.
 
         :meta private:
         """

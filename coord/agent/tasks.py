@@ -29,7 +29,7 @@ def connection_environment() -> Mapping[str, str]:
 
 
 class MissingFileError(ConfigError):
-    """A file or account that the settings name is unusable now, but may appear during boot."""
+    """A required file, directory or account is unusable now, but may appear during boot."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,8 +35,8 @@ def inherited_environment() -> dict[str, str]:
 
 
 class Job:
-    """A command and its descendants (outside Linux, its process group). By default, it has no
-    controlling terminal or standard input.
+    """A command and its descendants (its process group, if they cannot be tracked). By default, it
+    has no controlling terminal or standard input.
 
     ``remaining_s`` returns for how many more seconds the job's lock is certain to be held. SIGTERM
     is sent when that falls to ``grace_s``. ``on_survivors`` gets PIDs of processes that SIGKILL

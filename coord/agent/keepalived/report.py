@@ -291,7 +291,7 @@ _NOTES: Final = (
 
 
 class Omission(NamedTuple):
-    """Lines that are not fully translated. They are not quoted, as some contain passwords."""
+    """Lines that are left out or have a remark. They are not quoted, as some contain passwords."""
 
     file: str
     line: int
@@ -299,7 +299,7 @@ class Omission(NamedTuple):
     keyword: str
     reason: str
     is_partial: bool
-    """Whether the line is translated, except for what ``reason`` names."""
+    """Whether the line is translated, with ``reason`` as a remark."""
     is_risk: bool
 
     def __str__(self) -> str:
