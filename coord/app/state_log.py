@@ -310,7 +310,7 @@ class _ClusterLog:
 
 
 def _is_full(node: Node) -> bool:
-    """Whether writes fail for lack of space, and not because the device hangs."""
+    """Whether the tree cannot be written because the disk is full, and not because it hangs."""
     return node.is_stuck and node.store.space.disk_is_short and not node.raft.disk_is_stuck
 
 

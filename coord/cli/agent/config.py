@@ -86,12 +86,12 @@ class Config(NamedTuple):
 
     @property
     def is_complete(self) -> bool:
-        """Whether no required file, directory or account is still awaited."""
+        """Whether the connection settings and all tasks have been built."""
         return not (self.waits_for or any(waiting.is_stand_in(it.task) for it in self.tasks))
 
     @property
     def absent_credentials(self) -> list[Path]:
-        """Optional credential files that are empty or missing, and may arrive later."""
+        """Optional credential files that have supplied no credentials, but may do so later."""
         target, directory = self.target, self.connection["tls_dir"]
         found = [target.auth_file] if target.auth_file and not target.auth else []
         if directory and tls.environment_of(target.tls).get("COORD_TLS_CERT") == "":

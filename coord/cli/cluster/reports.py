@@ -28,7 +28,7 @@ class Report:
     them."""
     error: str = ""
     via: str = ""
-    """The address of the server that fetched the report; empty if it came directly."""
+    """The address of the relay that was asked for the report; empty if none was used."""
     sent_ms: float = 0
     """This host's wall clock when ``details`` was requested, or 0."""
     round_trip_ms: float = 0

@@ -30,7 +30,7 @@ _MAGIC_BYTES: Final = 32
 
 
 class NotCheckedError(StorageError):
-    """The file could not be checked, and may be intact."""
+    """The file could not be decompressed or checked, and may be intact."""
 
 
 def is_export(source: Path) -> bool:
