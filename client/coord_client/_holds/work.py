@@ -663,8 +663,8 @@ class WorkTable:
         ]
 
     def is_at_work(self, work: Work) -> bool:
-        """Whether the owner is still working, or a deferred release is in progress. The owner that
-        is closing the client normally counts as finished."""
+        """Whether the owner or its recipe is still working, or a deferred release is in progress.
+        The owner that is closing the client normally counts as finished."""
         if work.is_abandoned or work.release is not None:
             return work.release is not None and not work.release.done()
         if isinstance(owner := work.owner, asyncio.Task):

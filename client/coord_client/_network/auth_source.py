@@ -17,7 +17,7 @@ READ_WAIT_S: Final = 0.25
 
 
 class AuthSource:
-    """A file's latest credentials, with those that worked before as a fallback.
+    """Fixed credentials, or a file's latest ones with those that worked before as a fallback.
 
     Only a server can tell that a token is truncated, or that a password is not in force yet. A
     login therefore calls :meth:`offer`, and reports the server's verdict with :meth:`accepted` or

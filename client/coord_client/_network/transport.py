@@ -51,7 +51,7 @@ class LinkOwner(Protocol):
     def link_lost(self, link: Link, why: str) -> None: ...
 
     def flush_soon(self) -> None:
-        """Called when the connection accepts writes again."""
+        """Send pending output soon. A Link calls this when it accepts writes again."""
         ...
 
 
