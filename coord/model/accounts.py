@@ -179,8 +179,8 @@ class Accounts:
     def changes_since(self, old: Accounts) -> set[str]:
         """Return the names of the logins whose access may have changed since ``old``.
 
-        A name is a user name, a certificate's subject, a Kerberos name or "token:ID". The tokens
-        of a changed user are not listed, because the user's name also matches their logins.
+        A name is a user name, a certificate's subject or "token:ID". The tokens of a changed user
+        are not listed, because the user's name also matches their logins.
         """
         # ``is not`` is a shortcut: an unedited role normally keeps its dict, and != is slower.
         roles = {
