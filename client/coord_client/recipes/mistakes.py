@@ -132,8 +132,8 @@ class Taken:
 
 
 taken: Final[ContextVar[tuple[Taken, ...]]] = ContextVar("coord_taken", default=())
-"""The locks that the current task has acquired. Child tasks inherit the list: a parent often
-waits for its children, so a child that waits for its parent's lock can deadlock."""
+"""The locks that the current task or thread has acquired. Child tasks inherit the list: a parent
+often waits for its children, so a child that waits for its parent's lock can deadlock."""
 
 
 def note_taken(server_path: str, work: Work) -> Taken:

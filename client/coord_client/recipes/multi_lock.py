@@ -39,12 +39,12 @@ class MultiHold(Held):
 
     @property
     def is_held(self) -> bool:
-        """Whether every lock is still held."""
+        """Whether every lock is held and the work may go on."""
         return all(hold.is_held for hold in self._holds)
 
     @property
     def remaining_s(self) -> float:
-        """Seconds for which the locks stay valid without another acknowledged heartbeat."""
+        """Seconds for which ``is_held`` can stay True without another acknowledged heartbeat."""
         return min(hold.remaining_s for hold in self._holds)
 
     def guards(self) -> list[Guard]:

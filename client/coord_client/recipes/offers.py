@@ -10,7 +10,7 @@ RECOVERED_MS: Final = 600_000
 """Work that runs this long resets its failure count. The time is long because faults like a full
 disk can take minutes to recur."""
 _RETRIES: Final = 2
-"""The fewest times that a member restarts failed work before offering the partition."""
+"""The fewest times that a member restarts failed work before first offering the partition."""
 _OFFER_S: Final = (60, 120, 240, 480)
 """The durations of successive offers. They grow because taking a partition back interrupts its new
 owner. They are capped because this member may have recovered while the new owner's work fails."""

@@ -274,7 +274,7 @@ class Job(Hold):
 
 
 class WorkQueue:
-    """Delivers each item to one consumer at a time, until a consumer acknowledges it.
+    """Delivers each item to one consumer at a time, until it is acknowledged or dead-lettered.
 
     :param client: The client whose session is used.
     :param path: The recipe's znode. All participants give the same path.

@@ -24,7 +24,7 @@ class RunRecord:
     """One run, or consecutive runs that did not start for the same reason."""
 
     scheduled: int
-    """When the run was due, in seconds since the epoch."""
+    """When the run was due, or a manual run started, in epoch seconds."""
     status: str
     """running, succeeded, failed, timed_out, stopped, lost, skipped or missed."""
     host: str | None = None
@@ -34,7 +34,7 @@ class RunRecord:
     duration_s: float | None = None
     """How many seconds the run took, if that is known."""
     exit_code: int | None = None
-    """The exit status of a command that ``coord cron`` ran, if that is known."""
+    """A ``coord cron`` command's exit status, if known; 126 or 127 if it could not start."""
     detail: str | None = None
     """More about the outcome, such as the first 200 bytes of the exception's ``repr``."""
     until: int | None = None

@@ -43,9 +43,9 @@ class JobState:
 
     history: History
     mzxid: int
-    """The mzxid of the ``history`` znode."""
+    """The ``history`` znode's mzxid, or 0 if missing."""
     active: frozenset[int]
-    """The due times of the active runs."""
+    """The times of the ``run-TIME`` znodes."""
     is_requested: bool
     pages: tuple[str, ...] = ()
     """The paths of the archive pages that were read to build ``history``."""
