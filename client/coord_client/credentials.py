@@ -93,7 +93,7 @@ class _Credential:
     def is_replaced_by(self, newer: Auth) -> bool:
         """Whether ``newer`` replaces this credential.
 
-        A ``token`` replaces earlier tokens, because a connection has one user. A digest user can
+        A ``token`` replaces accepted tokens, because a connection has one user. A digest user can
         have several valid passwords, so an old password is replaced only after it was refused.
         """
         scheme, data = self.request

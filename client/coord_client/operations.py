@@ -28,7 +28,7 @@ class NotLoadedError(CoordError):
 
 
 class OperationCancelledError(CoordError):
-    """A blocking call was ended by ``cancel()`` or by a shutdown.
+    """A blocking call was ended by ``cancel()``, a shutdown or the client's ``close()``.
 
     The client releases whatever the call had acquired.
     """
@@ -60,7 +60,7 @@ class Kind(IntEnum):
     WRITE = 1
     """The request is resent. Its sequence number prevents applying it twice."""
     ONCE = 2
-    """The request fails with ConnectionLostError, and may have taken effect."""
+    """A sent request fails with ConnectionLostError, and may have taken effect."""
     STREAM = 3
     """The request opens a watch, and is resent."""
 

@@ -26,7 +26,8 @@ class CachedNode(NamedTuple):
     ctime_ms: int
     """When the znode was created, in milliseconds since the epoch."""
     mtime_ms: int
-    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch."""
+    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch. It is
+    normally 0 for ``/zookeeper/config``."""
     ephemeral_owner: int
     """The id of the session that owns an ephemeral znode; 0 for a persistent one."""
 
@@ -55,7 +56,7 @@ class CacheUpdate(NamedTuple):
     revision: int
     """The cache's revision after the update."""
     changes: tuple[CacheChange, ...]
-    """One change for each affected znode, sorted by path."""
+    """One change for each affected znode, sorted by path. A ChildrenCache omits the parent."""
 
 
 def merge(pending: dict[str, CacheChange], change: CacheChange) -> None:
