@@ -65,7 +65,7 @@ class ResentRead:
         """What to send next: first the read, and then perhaps requests for the history."""
         self.later_writes: set[LaterWrite] = set()
         self.lacks_history = False
-        """Whether the result may reflect later writes, because the history was insufficient."""
+        """Whether the result may reflect later writes, because its correction is incomplete."""
         self._present: Reply
         self._repair: Asking[Reply] | None = None
 

@@ -87,13 +87,14 @@ class ConnectionState(Enum):
     """The state of a client's connection and session."""
 
     CONNECTED = "connected"
-    """The session is connected to a server."""
+    """The client is connected to a server."""
     SUSPENDED = "suspended"
     """Disconnected. The session, its ephemeral znodes and its locks may still be valid."""
     EXPIRED = "expired"
-    """The session has ended and its ephemeral znodes are deleted. The client opens a new one."""
+    """The session and its ephemeral znodes are lost. The client opens a new session."""
     CLOSED = "closed"
-    """The client has been closed."""
+    """The client is closed or failed to start. A blocking client also reports this once a shutdown
+    refuses its requests."""
 
 
 class _Phase(Enum):
@@ -191,7 +192,7 @@ class Session:
 
     @property
     def attach_ms(self) -> int:
-        """The normal time limit for the handshake."""
+        """See ``SessionSettings.attach_ms``."""
         return self._settings.attach_ms
 
     @property
@@ -221,7 +222,7 @@ class Session:
 
     @property
     def is_takeover_ignored(self) -> bool:
-        """Whether ``wanted_takeover_ms`` is set but the last server is too old to support it."""
+        """Whether ``wanted_takeover_ms`` is set but ``info`` shows no support for takeover."""
         return bool(self.wanted_takeover_ms) and not self.info.get("takeover")
 
     def let_go(self) -> None:

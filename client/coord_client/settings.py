@@ -14,7 +14,7 @@ class SessionSettings(NamedTuple):
     timeout_ms: int = SESSION_TIMEOUT_MS
     client_name: str = ""
     attach_ms: int = 1_500
-    """The time limit for the CONNECT reply. The client may extend the limit for a busy server."""
+    """The time limit for host surveys and handshakes. A busy server's handshake may take longer."""
     probe_ms: int = PROBE_MS
     """How long a server that owes a prompt reply may be silent before it is probed."""
     drift_ppm: int = 1_000

@@ -967,7 +967,7 @@ class SyncClient:
 
 
 class SyncTransaction(Operations):
-    """Operations that are applied atomically. A ``with`` block commits them unless it raises."""
+    """Atomic operations. A ``with`` block commits them unless it raises or has tried a commit."""
 
     def __init__(self, client: SyncClient) -> None:
         self._client = client

@@ -45,7 +45,7 @@ class SyncChanges(Generic[T]):
         self._background = background
         self._inner = inner
         self._unread: list[T] = []
-        """The item that an interrupted :meth:`next` had fetched."""
+        """The fetched item, kept here in case :meth:`next` is interrupted."""
 
     def next(self, timeout_s: float | None = None) -> T:
         """Wait for the next item. Raises OperationTimeoutError, or StopIteration after the last."""
@@ -80,11 +80,11 @@ class Follower(Protocol[U_co, R_co]):
 
     @property
     def revision(self) -> int:
-        """See Cache.revision."""
+        """See SyncFollower.revision."""
 
     @property
     def is_stale(self) -> bool:
-        """See Cache.is_stale."""
+        """See SyncFollower.is_stale."""
 
     async def __aenter__(self) -> object: ...
 
@@ -92,13 +92,13 @@ class Follower(Protocol[U_co, R_co]):
         """See Cache.close."""
 
     def changes(self) -> AsyncIterator[U_co]:
-        """See Cache.changes."""
+        """See SyncFollower.changes."""
 
     async def wait_for(self, revision: int | None, timeout_s: float | None) -> R_co:
-        """See Cache.wait_for."""
+        """See SyncFollower.wait_for."""
 
     def on_change(self, callback: Callable[[U_co], object]) -> Callable[[], None]:
-        """See Cache.on_change."""
+        """See SyncFollower.on_change."""
 
 
 class SyncFollower(Generic[T, R]):

@@ -537,7 +537,7 @@ class SyncGroupView:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the view is disconnected, loading or closed, so that ``members`` may be wrong."""
+        """Whether ``members`` may be outdated, as when the view is disconnected or loading."""
         return self._inner.is_stale
 
     def wait_changed(self, timeout_s: float | None = None) -> Mapping[str, bytes]:

@@ -54,9 +54,9 @@ class Operations:
         self.default_acl = default_acl
         self._operations: list[Operation] = []
         self.results: list[Result] | None = None
-        """The result of each operation, available after the commit."""
+        """The result of each operation, once a commit succeeds."""
         self.was_tried = False
-        """Whether a commit was attempted."""
+        """Whether a commit or a job's ``ack`` was attempted."""
         self._has_raised = False
 
     def __del__(self) -> None:

@@ -22,7 +22,7 @@ class Node(NamedTuple):
 
 
 class Created(NamedTuple):
-    """The result of a create."""
+    """A znode, as :meth:`Client.create` returns it."""
 
     path: str
     """The new znode's path, including the number that a sequential mode has appended."""
