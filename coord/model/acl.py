@@ -116,7 +116,7 @@ def loading_bytes(packed: bytes) -> int:
 
 
 def needs_steps(packed: bytes) -> bool:
-    """Whether the ACL is uncached and too long to load in one step."""
+    """Whether the ACL is too long to load in one step and is not fully cached."""
     return len(packed) > STEP_BYTES and loading_bytes(packed) > 0
 
 
@@ -207,7 +207,7 @@ def permits_packed(packed: bytes, wanted: int, identities: tuple[Identity, ...])
 
 
 def permits(acl: tuple[Acl, ...], wanted: int, identities: tuple[Identity, ...]) -> bool:
-    """Whether a caller with ``identities`` has any of the ``wanted`` permissions.
+    """Whether ``identities`` pass ``acl`` for any of the ``wanted`` permissions.
 
     An ``ip`` entry matches every address in its network.
     """

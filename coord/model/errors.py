@@ -62,7 +62,7 @@ class NoNodeError(RequestError):
 
 
 class NoAuthError(RequestError):
-    """The caller lacks the required permission.
+    """The caller is not allowed to perform the operation.
 
     For example, an ACL or the user's roles do not allow the operation, or a login is required.
     """
@@ -200,7 +200,7 @@ class TooLargeError(RequestError):
 
 
 class LimitError(RequestError):
-    """A resource limit is reached, for example on ephemerals, watches or sessions."""
+    """A limit is reached, for example on watches or sessions, or data cannot be imported."""
 
     code = -204
     zookeeper_code = -127
@@ -291,7 +291,7 @@ class OperationTimeoutError(CoordError, TimeoutError):
 
 
 class ProtocolError(CoordError):
-    """A message or record violates the protocol."""
+    """A message or record is malformed, unexpected, unsupported or too large."""
 
     code = zookeeper_code = -5
 

@@ -18,7 +18,7 @@ class Seat:
     up: bool | None = None
     leader: bool = False
     joining: bool = False
-    """Whether it is a learner that will be promoted automatically."""
+    """Whether the member will be promoted automatically. Ignored for voters."""
     ready: bool = True
     """Whether a quorum can count on the member. Ignored if the member is down."""
 

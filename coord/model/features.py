@@ -64,7 +64,7 @@ class Bounds(NamedTuple):
     acl_entries: int
     acl_bytes: int
     acl_repeats: bool
-    """Whether duplicate ACL entries are kept, as ZooKeeper does when it expands ``auth``."""
+    """Whether apply keeps duplicate ACL entries, as ZooKeeper does when it expands ``auth``."""
     permissions: range
     txn_operations: int
     txn_bytes: int
