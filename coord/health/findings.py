@@ -49,7 +49,7 @@ class Diagnosis:
     """Servers found to be cut off, unresponsive or unable to write. A quorum cannot count on them,
     even if they run."""
     outsiders: frozenset[int] = frozenset()
-    """Servers that run, but have not been added. They do not affect the members' health."""
+    """Servers that run, but have not been added. That alone is no fault."""
     duplicates: frozenset[str] = frozenset()
     """The addresses of servers that share an id, except those known to be the real member."""
     ready: frozenset[int] = frozenset()

@@ -97,8 +97,8 @@ class Diagnostics(ServerReport, _ProcessFacts):
     has_roles: NotRequired[bool]
     """Since 0.4.0. Whether any role exists besides the built-in one."""
     has_open_certificate_users: NotRequired[bool]
-    """Since 0.4.0. Whether a Kerberos principal can log in as a certificate user of the same name,
-    although no operator has enabled Kerberos for that user."""
+    """Since 0.4.0. Whether Kerberos, if configured, lets a principal log in as a certificate user
+    of the same name, although no operator has enabled Kerberos for that user."""
     expiring: NotRequired[dict[str, Expiring]]
     """Since 0.8.0. The keys are "certificate" and "token"."""
 

@@ -46,7 +46,7 @@ class _Members:
     up: list[NodeView]
     links: Links
     hidden: set[int]
-    """Members that are connected to the cluster, but did not answer."""
+    """Members that did not answer, but whose peer links make them count as up."""
     down: set[int]
     cut_off: set[int]
     unfit: set[int]
@@ -136,7 +136,6 @@ def led(views: Sequence[NodeView], leader: int, hidden: set[int]) -> Diagnosis:
 
 
 def _headline(members: _Members, unsettled: _Finding | None) -> str:
-    """Name the most urgent fault, if any."""
     if members.cut_off:
         fault = f"{servers_listed(sorted(members.cut_off))} cut off"
     elif unsettled:

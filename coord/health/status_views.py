@@ -157,7 +157,7 @@ class NodeView:
     is_short_alone: bool = False
     link_faults: tuple[LinkFault, ...] = ()
     candidates: tuple[int, ...] = ()
-    """Connected servers that wait to be added."""
+    """Connected servers that wait to be added or to replace a member."""
     instance: str = ""
     """A random id of the process. Empty up to release 0.3.0."""
     initial: tuple[str, ...] = ()

@@ -28,7 +28,7 @@ follower became the leader, slower pings would hold up its Raft messages."""
 _MESSAGE: Final = f"{LARGE_BYTES // 1024} KiB"
 
 Pair = tuple[int, int]
-"""The link from the first server to the second."""
+"""A link's two servers."""
 
 
 class LinkTest(NamedTuple):
@@ -43,7 +43,7 @@ class LinkTest(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class VoterTests:
     """One voter's latest tests. ``sync_age_ms`` is the age of its last synced test write, or None
-    if there is none. A full disk counts as 0."""
+    if there is none. On a full disk, both times are 0."""
 
     sync_ms: int
     sync_age_ms: int | None

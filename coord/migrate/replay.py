@@ -27,7 +27,7 @@ class _Evidence:
     """What the files show about the completeness of the replayed tree."""
 
     skipped: dict[int, Path]
-    """The damaged snapshots, by zxid. An entry is dropped when the log has that zxid."""
+    """The snapshots skipped as damaged, by zxid. An entry is dropped when the log has that zxid."""
     required: int
     """The newest zxid in the loaded snapshot. A complete log reaches it."""
     digest: digests.Digest | None = None

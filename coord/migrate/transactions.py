@@ -19,7 +19,7 @@ from coord.protocol.zookeeper.operations import CREATE2, CREATE_CONTAINER, CREAT
 
 CONTAINER_OWNER: Final = -(2**63)
 TTL_OWNER: Final = -(2**56)
-"""A TTL znode's owner is this (0xff00000000000000) plus its TTL in milliseconds."""
+"""Since ZooKeeper 3.5.4, a TTL znode's owner is this (0xff00000000000000) plus its TTL in ms."""
 
 _ERROR: Final = -1
 _CREATE_SESSION: Final = -10

@@ -19,7 +19,8 @@ _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 
 
 class Entry(NamedTuple):
-    """One property. ``is_assignment`` is true if its line has the form KEY=VALUE or KEY:VALUE."""
+    """One property. ``is_assignment`` is true for KEY=VALUE or KEY:VALUE, unless VALUE is empty or
+    all "=" signs."""
 
     key: str
     value: str

@@ -55,7 +55,7 @@ class Local(NamedTuple):
     is_taken: Callable[[Address], bool] = lambda _address: False
     """Whether a program other than ZooKeeper's AdminServer seems to listen on a local address."""
     has_users: bool = False
-    """Whether the JAAS file defines DIGEST-MD5 users."""
+    """Whether the JAAS file's server section defines DIGEST-MD5 users."""
 
 
 class Translation(NamedTuple):
