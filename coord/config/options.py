@@ -34,7 +34,7 @@ class Option:
     """Whether ``coord doctor`` compares this setting between servers, for example because clients
     or elections depend on it."""
     is_for_operators: bool = False
-    """Whether servers report the value only to operators."""
+    """Whether servers report this setting only to operators."""
     is_secret: bool = False
     """Whether the value is never shown, and not accepted as a flag."""
     is_written: bool = False

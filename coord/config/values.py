@@ -222,7 +222,7 @@ class Config:
     plain: Mapping[str, Any] = field(repr=False)
     origins: Mapping[str, str] = field(repr=False)
     warnings: tuple[str, ...] = ()
-    """Messages about settings that are valid but may be unintended."""
+    """Messages about settings and environment variables that are accepted but may be unintended."""
 
 
 SECTIONS: Mapping[str, type] = {

@@ -35,7 +35,7 @@ class _Given(NamedTuple):
     value: str | None
     arguments_before: tuple[str, ...]
     next_word: str
-    """The word after the flag. Empty if there is none, or if the value is attached to the flag."""
+    """The word after the flag. Empty if there is none, or if anything is attached to the flag."""
 
 
 def add_checks(command: click.Command) -> None:

@@ -50,7 +50,8 @@ class Running:
     """Whether the supervisor has told the current process to stop."""
     wanted: asyncio.Event = field(default_factory=asyncio.Event)
     unwanted: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set while the server should be stopped. Always the opposite of ``wanted``."""
+    """Set by ``stop_nodes``, or by an exit while restarts are off. Always the opposite of
+    ``wanted``."""
 
     def want(self, yes: bool) -> None:
         now, before = (self.wanted, self.unwanted) if yes else (self.unwanted, self.wanted)

@@ -44,7 +44,7 @@ class Verdict(StrEnum):
     RESTART = "restart"
     """The pod will come back, so it may stop once the quorum can do without it."""
     UNKNOWN = "unknown"
-    """The replica count cannot be read, so the pod may or may not come back."""
+    """A Kubernetes API request failed, so the pod may or may not come back."""
 
 
 def next_step(

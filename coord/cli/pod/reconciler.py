@@ -59,7 +59,7 @@ class Reconciler:
         self._replicas: int | None = None
         self._added: set[int] = set()
         self._progress_s = time.monotonic()
-        """When this pod last took a step, or had nothing to wait for."""
+        """When this pod last made progress, or had nothing to wait for."""
         self._wanted, self._read_s = 0, -math.inf
         """The wanted replica count, and when it was read. It is read again for each step."""
 

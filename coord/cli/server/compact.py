@@ -18,7 +18,7 @@ from coord.store.datadir.compact import Compacted, compact
 from coord.store.datadir.open import LOG
 
 _USUAL_UNAPPLIED_MAX: Final = 10
-"""Unapplied log entries are mentioned only above this count. A clean stop can leave a few."""
+"""Text output mentions unapplied entries only above this count. A clean stop can leave a few."""
 
 
 @click.command("compact")

@@ -42,7 +42,7 @@ _NOT_COMPARED: Final = "znodes below {} were not compared; --recursive includes 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """Options of revert, load and cp."""
+    """Options of a command that works on a ``Scope``, such as revert."""
 
     only_missing: bool = False
     keep_acls: bool = False
@@ -134,8 +134,8 @@ class Source:
     reread: Callable[[Client], Awaitable[dict[str, State | None]]]
     """A function that rereads the znodes. It may omit those unchanged since the comparison."""
     before_deletes: int = 0
-    """If the revision to restore was found to be in the middle of a recursive delete, this is the
-    revision before that delete began. Otherwise it is 0."""
+    """If the revision to restore was found to be within a series of deletes by one session, this is
+    the revision before that series. Otherwise it is 0."""
     file: dict[str, Any] | None = None
     """The source file's details, for ``--json``."""
     notes: list[str] = field(default_factory=list)
