@@ -75,7 +75,8 @@ class CreateMode(IntEnum):
 
 
 class Stat(NamedTuple):
-    """A znode's metadata. Its times come from a wall clock, so use revisions to order changes."""
+    """A znode's metadata. Its times come from a wall clock, so use revisions to order changes. Its
+    three versions wrap as signed 32-bit integers."""
 
     czxid: int
     """The revision that created the znode."""
@@ -89,7 +90,7 @@ class Stat(NamedTuple):
     version: int
     """How often the data has been set. Pass it as ``version`` to make a write conditional."""
     cversion: int
-    """How often a child has been created or deleted, wrapped to a signed 32-bit integer."""
+    """How often a child has been created or deleted. ``/`` and ``/zookeeper`` start below 0."""
     aversion: int
     """How often the ACL has been set."""
     ephemeral_owner: int

@@ -18,7 +18,7 @@ CALLS_MAX: Final = 1_000
 CALL_MS_MAX: Final = 5_000
 
 Done = Callable[[list[Any] | CoordError], None]
-"""A callback that receives the reply body or the error of a call."""
+"""A callback that receives the reply body or the error of an admin request."""
 
 
 class _Call(NamedTuple):

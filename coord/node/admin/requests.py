@@ -78,7 +78,7 @@ SESSIONS_AT_ONCE: Final = 200
 SESSIONS_LISTED_MAX: Final = 1_000
 HISTORY_LISTED_MAX: Final = 1_000
 RECONFIGURE: Final = "reconfigure"
-"""The MEMBER_CHANGE action that adds and removes several servers at once.
+"""The MEMBER_CHANGE action that adds, removes, promotes or demotes several servers at once.
 
 Its arguments are ``joining`` (a list of [id, whether it votes]), ``leaving`` (a list of ids),
 ``keep`` (whether members in neither list stay) and optionally ``addresses`` (a list of [id, peer

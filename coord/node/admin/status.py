@@ -134,7 +134,7 @@ class NodeStatus:
     directory: str = ""
     link_faults: tuple[LinkFault, ...] = ()
     candidates: tuple[int, ...] = ()
-    """Connected servers that wait to be added."""
+    """Connected servers that wait to be added or to replace a member."""
     instance: str = ""
     """A random identifier of the server's process."""
     network: ServerNetwork | None = None

@@ -103,7 +103,7 @@ class Applier:
             *store.tree.damage,
         )
         self._flush_waiters: deque[tuple[int, Callable[[], None]]] = deque()
-        """Callbacks, each with the index up to which the tree must be flushed first."""
+        """The pending (applied index, callback) pairs of ``when_flushed``."""
         self._apply_failures = 0
         self.applied_entries = 0
 

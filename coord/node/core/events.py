@@ -20,7 +20,7 @@ class DriverEvents(Protocol):
         pending commands and reads to the driver now, so that they are processed with that input."""
 
     def on_membership(self) -> None:
-        """The log has a new configuration, or a truncation has restored an earlier one."""
+        """An appended entry, a truncation or a snapshot may have changed the configuration."""
 
     def on_send_failed(self, peer: NodeId) -> None:
         """Messages to this peer were dropped."""

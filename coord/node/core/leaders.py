@@ -47,7 +47,7 @@ class LeaderHistory:
     """The recent leaders as seen by this server.
 
     ``kept`` holds the last ``KEPT`` of them, oldest first. ``elections`` counts the changes since
-    this process started, by reason. ``on_change`` is called after an entry is added to ``kept``.
+    this process started, by reason. ``changed`` calls ``on_change`` after adding to ``kept``.
     """
 
     def __init__(

@@ -317,7 +317,6 @@ class MembershipManager:
         for member in change.members:
             candidate = self._candidates.get(member.id)
             if candidate is not None and candidate.incarnation == member.incarnation:
-                # This candidate is now a member.
                 del self._candidates[member.id]
 
 
