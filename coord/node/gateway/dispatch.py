@@ -73,8 +73,8 @@ class Service(Protocol):
     KINDS: ClassVar[tuple[type, ...]]
 
     def serve(self, conn: Connection, xid: int, request: Any) -> None:
-        """Reply now or later, or raise CoordError. If the reply is deferred and the following
-        requests must wait for it, pause the connection."""
+        """Reply or close the connection, now or later, or raise CoordError. If the following
+        requests must wait for a deferred reply, pause the connection."""
         ...
 
 

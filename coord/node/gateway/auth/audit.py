@@ -71,13 +71,14 @@ class Sink(Protocol):
     errors: int
 
     def write(self, record: Record) -> None:
-        """Add the time and the server's id, and queue the record."""
+        """Add the time and the server's id, and queue the record if there is room."""
         ...
 
 
 class Audit:
     """The audit log of one server. It records denied requests and the kinds of request in
-    ALWAYS_AUDITED. If ``reads`` is true, it also records other requests, except pings."""
+    ALWAYS_AUDITED. If ``reads`` is true, it also records other requests, except heartbeats and HTTP
+    health probes."""
 
     def __init__(self, sink: Sink, *, reads: bool) -> None:
         self.sink = sink

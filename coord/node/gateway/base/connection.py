@@ -61,7 +61,7 @@ class Pause(IntEnum):
     EVENTS = 512
     """Replies are queued behind unsent watch events, and their size exceeded REPLY_BURST_BYTES."""
     UNCONFIRMED = 1024
-    """A ZooKeeper client's output is held back until the leader confirms its heartbeats."""
+    """A ZooKeeper client's output is held back because heartbeats are not confirmed in time."""
 
 
 InFlight = tuple[int, int, bytes, int]
@@ -85,7 +85,7 @@ _NOTHING: Final[deque[Any]] = deque(maxlen=0)
 """The placeholder for a queue that a connection has not used yet. All connections share it, because
 even an empty deque takes 760 bytes."""
 _WEIGHED_ITEMS_MAX: Final = 2_000
-"""A transaction or ACL with more items than this counts as WAITING_BYTES_MAX bytes, because
+"""Any tuple in a request with more items than this counts as WAITING_BYTES_MAX bytes, because
 measuring it would take too long."""
 
 
@@ -98,7 +98,7 @@ def _bytes_of(value: Any) -> int:
 
 
 class Connection:
-    """One client connection. Other modules read its fields, but only its methods change them.
+    """One client connection. Other modules read its fields, but only its methods assign them.
 
     Invariant: every request in ``waiting`` arrived after every write in ``in_flight``. A queued
     read is served only when ``in_flight`` is empty, and later writes wait behind the read. A read
@@ -180,8 +180,8 @@ class Connection:
         self._authorize: Callable[[Connection], None] | None = None
         """The callback that recomputes ``_identities_here``, or None if that is up to date."""
         self.is_confined = False
-        """Whether anything besides ACLs may restrict the client: its user's roles, or the lack of a
-        login that this server requires."""
+        """Whether anything besides ACLs may restrict the client, such as its user's roles or a
+        missing login. Also true while ``_identities_here`` is outdated."""
         self.needs_login = False
         """Whether this server still requires a login from the client."""
         self.sasl = SaslState()
@@ -196,7 +196,7 @@ class Connection:
         self.in_flight: deque[InFlight] = _NOTHING
         """The proposed writes that are not answered yet, oldest first."""
         self.longest_write = 0
-        """The size in bytes of the largest write since ``in_flight`` was last empty."""
+        """The size in bytes of the largest write since ``in_flight`` last became non-empty."""
         self.overtaken = 0
         """The number of unanswered reads for which ``Pipelining`` has proposed a later write."""
         self.kept_in_place: Waiting | None = None
@@ -322,7 +322,7 @@ class Connection:
 
     @property
     def identities_here(self) -> tuple[Identity, ...]:
-        """The identities against which this server authorizes reads: the client's ``ip``
+        """The identities for this server's own access checks: the client's ``ip``
         identity, if any, and those given to ``set_grants``."""
         if self._authorize is not None:
             self._authorize(self)

@@ -30,8 +30,8 @@ SLOW_MS: Final = 500
 
 Items = Sequence[tuple[int, Any, int, int]]
 """Requests that arrived together, each as (xid, request, seq, acked). For a native write, ``seq``
-is the write's sequence number. ``acked`` is the sequence number up to which the client has received
-the results of its writes."""
+is its sequence number, and ``acked`` is the number up to which the client has received the results
+of its writes."""
 
 
 class Latencies:
