@@ -164,7 +164,7 @@ class Instance:
     backup: bool = False
     """Whether the instance is used only when no regular instance is available."""
     healthy: bool = True
-    """Whether the instance is able to serve requests."""
+    """Whether the instance reports that it can serve requests."""
     draining: bool = False
     """Whether the instance should get no new requests, for example because it is about to stop."""
     failure: str = ""

@@ -60,7 +60,7 @@ SESSION_TIMEOUT_MS: Final = 10_000
 TAKEOVER_MS_MAX: Final = 60_000
 SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
-"""coord's own session ids are revisions. Those imported from ZooKeeper use all 64 bits."""
+"""Session ids imported from ZooKeeper use all 64 bits."""
 EPHEMERALS_PER_SESSION_MAX: Final = 50_000
 EPHEMERALS_LISTED_MAX: Final = 10_000
 """The most ephemeral znodes that a session report lists."""
@@ -102,7 +102,7 @@ WAITING_BYTES_MAX: Final = 4 * MIB
 """The approximate limit on a connection's queued requests. ``Connection.weigh`` enforces it by
 pausing reads from the socket."""
 CONNECTION_OUTBOX_BYTES_MAX: Final = 16 * MIB
-"""A connection is closed if its send buffer exceeds this, apart from one large reply."""
+"""A connection is closed if its send buffer exceeds this plus room for a large reply or event."""
 NODE_WRITES_IN_FLIGHT_MAX: Final = 20_000
 """With this many pending writes, a server rejects native writes as Overloaded. Session commands are
 exempt."""
@@ -116,9 +116,9 @@ WATCH_BYTES_MAX: Final = 4 * 1024 * MIB
 """The default limit on the estimated memory of a server's watches. It has room for
 ``WATCHES_PER_CONNECTION_MAX`` watches with short paths."""
 INPUT_BYTES_MAX: Final = 512 * MIB
-"""The default limit on all of a server's partly received requests."""
+"""The default limit on a server's partly received native and ZooKeeper requests."""
 OUTPUT_BYTES_MAX: Final = 256 * MIB
-"""The default limit on all of a server's unsent replies and events."""
+"""The default limit on a server's unsent native and ZooKeeper replies and events."""
 PAGE_CHILDREN_MAX: Final = 10_000
 PINNED_LISTINGS_MAX: Final = 16
 PINNED_LISTING_MS_MAX: Final = 2_000

@@ -79,7 +79,7 @@ class Declaration(NamedTuple):
     needs: Needs
     """For a write or a condition, this decides the results of log entries and must never change."""
     audited: tuple[str, ...]
-    """The request's fields that its audit record shows. Never list a value or a credential."""
+    """The fields to copy into the audit record. Never list a value or a credential."""
 
 
 _PATH: Final = ("path",)

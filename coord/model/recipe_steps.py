@@ -79,7 +79,7 @@ TakeTurn = Callable[[int], Awaitable[None]]
 
 
 class Channel(Protocol):
-    """Sends the requests of one session. Paths include any chroot. Methods raise CoordError."""
+    """Sends the requests of one client. Paths include any chroot. Methods raise CoordError."""
 
     async def read(self, request: rq.Get | rq.GetAcl) -> tuple[Any, ...]:
         """Send a read and return the reply's body."""

@@ -150,8 +150,8 @@ class Guard(NamedTuple):
 
 
 class Refuse(NamedTuple):
-    """Inside Multi: fail with ``code``. The server substitutes this for an invalid or denied
-    operation, so that errors of earlier operations take precedence."""
+    """Inside Multi: fail with ``code``. The server substitutes this for a rejected operation, so
+    that earlier errors take precedence. It also replaces skipped operations or a whole write."""
 
     code: int
     reason: str
@@ -239,7 +239,8 @@ KERBEROS: Final = "kerberos"
 class Auth(NamedTuple):
     """Authenticate the connection. Replies ().
 
-    For scheme "digest", ``credential`` is b"user:password"; for "token", a bearer token.
+    For scheme "digest", ``credential`` is b"user:password"; for "token", a bearer token. The
+    scheme "ensemble" only checks the cluster's name.
     """
 
     scheme: str
@@ -419,4 +420,3 @@ KIND_OF: Final[dict[type, int]] = {
     Guard: GUARD,
     Refuse: REFUSE,
 }
-"""The opcode of each write and of each operation of a transaction."""

@@ -17,7 +17,7 @@ Generation = NewType("Generation", int)
 
 Seq = NewType("Seq", int)
 """A write's sequence number in its session. The state machine executes a session's writes in this
-order, without gaps or repeats."""
+order, without gaps or repeats. The numbering restarts when a ZooKeeper client attaches."""
 
 NO_SESSION = SessionId(0)
 
