@@ -69,7 +69,7 @@ MAKE_ROOM_MS: Final = 3_000
 the tree's next flush, so the interval leaves time for that flush."""
 STUCK_LOOK_MS: Final = 200
 REAP_AGAIN_MS: Final = 40
-"""The interval between batches of expired znodes while more remain to be deleted."""
+"""The interval between calls of ``Housekeeping.reap`` while it has more to examine or delete."""
 
 
 def _inline(loop: Loop) -> Offload:

@@ -92,7 +92,7 @@ class _Queue:
 
 
 class EventQueues:
-    """The undelivered events of one server.
+    """The undelivered events of one server, and the replies that wait behind them.
 
     Invariant: a connection with a queue is in ``_ready`` unless it waits for its socket to drain.
     """
@@ -106,7 +106,7 @@ class EventQueues:
         events: GatewayEvents,
     ) -> None:
         self.is_active = False
-        """Whether any connection has a queue or a batch is being matched. While this is false, no
+        """Whether any connection has a queue or ``is_matching`` is true. While this is false, no
         reply has to wait for events."""
         self.holds_apply = False
         """Whether applying log entries must wait, because a batch is being matched or the queues
@@ -130,7 +130,7 @@ class EventQueues:
 
     @property
     def is_matching(self) -> bool:
-        """Whether a batch is being matched in several steps."""
+        """Whether ``Delivery`` is preparing or matching a batch in several steps."""
         return self._matching is not None
 
     def begin_matching(self, first: int, may_hear: Callable[[Connection], bool]) -> None:

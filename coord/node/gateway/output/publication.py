@@ -54,7 +54,7 @@ class Publication:
         self.readers = 0
         """The number of connections whose queues hold a share of these events."""
         self.has_long_acl = False
-        """Whether some event's permission check needs an ACL longer than UNPACED_BYTES_MAX.
+        """Whether some event involves an ACL longer than UNPACED_BYTES_MAX.
         If so, events must be sent through ``frames``, which can yield to the event loop."""
         self._access = HistoryAccess(reader())
         self._parent_acls: dict[str, bytes | None] = {}
@@ -168,7 +168,7 @@ class _OldValues:
         reader: Callable[[], TreeReader],
     ) -> None:
         self._last = (b"", b"")
-        """The key and value that were read last. Many watchers usually need the same value."""
+        """The key and value that ``added`` read last. Many watchers usually need the same value."""
         self._keys = keys
         self._reader = reader
         self._kept: dict[bytes, bytes] = {}

@@ -37,7 +37,7 @@ change each time, the reply is encoded without yielding to the event loop."""
 
 
 class LongReads:
-    """Runs each long read as a job, which yields to the event loop between short steps."""
+    """Serves long reads in short steps, so that the event loop can run in between."""
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Ephemerals, rq.CountDescendants)
 

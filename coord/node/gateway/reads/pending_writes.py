@@ -61,7 +61,7 @@ class _Scan(NamedTuple):
 
 
 class PendingWrites:
-    """The writes that this server has in its log and has not applied."""
+    """Finds the unapplied writes in this server's log that reads should wait for."""
 
     def __init__(self, context: Context, serve: Callable[[Connection], None]) -> None:
         """``serve`` is called for each connection whose read may no longer have to wait."""

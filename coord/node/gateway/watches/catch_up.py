@@ -41,7 +41,7 @@ DELETED_AT_ONCE: Final = 128
 """In a revision with many changes, replay yields after checking access to this many deleted znodes.
 Each check searches history for the znode's last ACL, which takes about 30 µs."""
 CONGESTED_MS: Final = 5
-"""How long replay waits before it tries a full socket again."""
+"""How long replay waits before it tries a congested connection again."""
 
 
 class Behind(NamedTuple):

@@ -30,7 +30,7 @@ BOOKMARKS_AT_ONCE: Final = 100
 
 
 class Streams:
-    """Serves the native protocol's watch requests."""
+    """Serves the watch requests of native and HTTP clients."""
 
     KINDS: ClassVar[tuple[type, ...]] = (rq.Watch, rq.ListWatch, rq.Unwatch)
 

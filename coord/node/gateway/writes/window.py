@@ -59,7 +59,7 @@ class Window:
         self.writes_in_flight = 0
         self.bytes_in_flight = 0
         self.has_space = True
-        """Whether disk space and the storage quota allowed writes at the last tick. That is recent
+        """The result of ``SpaceTracker.accepts_writes`` at the last tick. That is recent
         enough, because the disk space held in reserve far exceeds one tick's writes."""
         self._spaces = spaces
         self._used = 0
