@@ -16,7 +16,8 @@ if TYPE_CHECKING:
 class ProgressState(Enum):
     """How the leader replicates to a follower.
 
-    - PROBE: the follower's position is unknown, so the leader sends one entry batch at a time.
+    - PROBE: the leader sends one entry batch at a time to find the follower's position, or waits
+      for a snapshot.
     - REPLICATE: the leader pipelines entries without waiting for acknowledgements.
     - SNAPSHOT: the leader is sending a snapshot, and sends no entries.
     """

@@ -280,9 +280,9 @@ class Raft:
 
     @property
     def is_sticky(self) -> bool:
-        """Whether ``check_quorum`` is on and this server has a live leader. If so, the server
-        grants no pre-votes, and ignores vote requests of higher terms unless the leader asked for
-        the election.
+        """Whether ``check_quorum`` is on and this server leads or has a live leader. If so, the
+        server grants no pre-votes, and ignores vote requests of higher terms unless the leader
+        asked for the election.
 
         Without this rule, a removed or partly disconnected server could repeatedly depose a healthy
         leader (dissertation §4.2.3).

@@ -58,8 +58,8 @@ def tick(raft: Raft) -> None:
 
 
 def _is_campaigning(raft: Raft) -> bool:
-    """Whether the target has the whole log and has answered recently. Answers from before the
-    transfer do not count."""
+    """Whether the target has the whole log and was heard from recently. Messages that arrived
+    before the transfer do not count."""
     target = raft.progress.get(raft.transferee)
     if target is None or target.match < raft.log.last:
         return False

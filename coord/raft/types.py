@@ -84,7 +84,7 @@ class MemberRole(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A server in the membership. Each address is "host:port", or empty."""
+    """A current or prospective member. Each address is "host:port", or empty."""
 
     id: NodeId
     incarnation: Incarnation
@@ -93,8 +93,8 @@ class Member:
     client: str = ""
     http: str = ""
     publish_client: bool = True
-    """Whether this member allows the znode /zookeeper/config to list client addresses. They are
-    listed only if every member allows it."""
+    """The znode /zookeeper/config lists client addresses only if every member has this flag. Below
+    feature level 2, it can be true despite the server's setting."""
     election_port: int = 0
     """The election port that a ZooKeeper reconfig request gave, or 0. It is kept only until the
     server joins. The port is shown in /zookeeper/config, but elections do not use it."""
