@@ -136,6 +136,8 @@ class Codec(Protocol):
 
     ``xid`` identifies the request being answered. It holds the client's request number, and may
     also hold information that the codec added when decoding the request.
+
+    ZooKeeper's codec returns b"" for watch streams and notices.
     """
 
     is_zookeeper: ClassVar[bool]
@@ -188,7 +190,7 @@ class ClientLink(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the stream after trying to send the queued bytes."""
+        """Close the stream after trying to send the queued bytes, except held-back ones."""
         ...
 
     def pause_reading(self) -> None:

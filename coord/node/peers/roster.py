@@ -88,7 +88,6 @@ class Roster:
             self._adopted = None
 
     def set_feature_level(self, level: int) -> bool:
-        """Return whether the level has changed."""
         has_changed, self._feature_level = level != self._feature_level, level
         return has_changed
 

@@ -45,7 +45,7 @@ process claims the peer's server id. If no answer comes, the second process repl
 time must exceed a slow link's round trip. It must be well below HELLO_TIMEOUT_S, because the second
 process's handshake waits for the result."""
 HANDSHAKES_MAX: Final = 64
-"""The limit on connections that have not completed the handshake."""
+"""The limit on links that await admission, and on remembered refusals."""
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ class _Dialler:
         self.hurry = asyncio.Event()
         """Set when a connection from the peer is admitted, to redial the peer at once."""
         self.fault = Fault()
-        """Why the last attempt failed."""
+        """The last dial failure or refusal, cleared when the peer is admitted."""
         self.last_address = ""
         self.is_down = False
         """Whether the last attempt failed to reach the peer. A TLS error counts as reaching it."""
