@@ -71,7 +71,7 @@ class RaftLog:
         self.cursor: Index = start
         """Entries up to this index are applied or have been given to the driver to apply."""
         self.applied: Index = start
-        """The last entry that the driver has reported as applied."""
+        """The last entry that is reported as applied or covered by a snapshot."""
         require(start <= last, "applied-within-durable", f"applied {start}, durable {last}")
 
     def term(self, index: Index) -> Term | None:
@@ -127,8 +127,8 @@ class RaftLog:
         self.tail.evict(Index(first - 1), 0)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether the log has an entry with this index and term. Two logs that both have it are
-        identical up to that index (Raft §5.3)."""
+        """Whether the entry at ``index`` is known to have this term. Two logs that agree on the
+        term are identical up to that index (Raft §5.3)."""
         return self.term(index) == term
 
     def is_up_to_date(self, index: Index, term: Term) -> bool:

@@ -35,6 +35,7 @@ OP_OF: Final[dict[type, int]] = {kind: it.opcode for kind, it in OPERATIONS.item
 
 class Reply(NamedTuple):
     """The reply to request ``xid``, as of ``revision``. ``code`` 0 means success.
+    Clients also construct replies, sometimes with ``xid`` 0.
 
     On an error ``body`` is normally (message, detail), followed by the cause if there is one.
     """
