@@ -23,7 +23,7 @@ from coord.revert.saved import counters_in_use
 class Exported(NamedTuple):
     export: Export
     left_out: int
-    """The number of ephemeral znodes, locks and elections left out."""
+    """The number of znodes left out because they are ephemeral or resemble locks or elections."""
     masked: int
     """The number of ACLs with hidden password hashes."""
 

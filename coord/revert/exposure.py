@@ -62,7 +62,7 @@ class Exposure:
     count: int = 0
     paths: list[str] = field(default_factory=list)
     granted: list[Acl] = field(default_factory=list)
-    """The permissions that the first few identities gain on any of the znodes, with ``world``
+    """The excess permissions of the first few identities on any of the znodes, with ``world``
     first."""
     has_more_identities: bool = False
 

@@ -71,7 +71,7 @@ class Past:
     """Existing ancestors of the znodes to restore, read for their ACLs. An unreadable ACL is empty.
     Look for a parent's ACL here before looking in ``znodes``."""
     caller: tuple[Acl, ...] = ()
-    """An ACL that grants everything to the caller alone, or empty if the caller is anonymous."""
+    """An ACL that grants everything to the caller alone. Empty without a ``PERSONAL`` identity."""
     identities: tuple[Identity, ...] | None = None
     """The caller's identities. None if not read yet, or if a role lets the caller bypass ACLs."""
     inheriting: frozenset[str] = frozenset()

@@ -66,7 +66,7 @@ class Plan:
     """The new znodes whose ACL the server must copy from the parent. The client cannot send that
     ACL, for example because its password hashes are hidden."""
     locked_out: list[str] = field(default_factory=list)
-    """The znodes on which the caller loses READ or ADMIN."""
+    """The znodes on which the caller loses READ or ADMIN, and new znodes that it cannot read."""
     unmatched: list[str] = field(default_factory=list)
     """The exclusions of a recursive revert that match no znode."""
     undo_excluded: list[str] = field(default_factory=list)

@@ -34,7 +34,7 @@ class Saved(NamedTuple):
     """Whether this is a binary export, which records neither znode types nor which znodes it
     omits."""
     excluded: frozenset[str] = frozenset()
-    """Subtrees that the export is known to lack, by the paths at which it is loaded."""
+    """Subtrees that the export lists as excluded, by the paths at which it is loaded."""
     inheriting: frozenset[str] = frozenset()
     """The new znodes whose ACL is copied from their parent."""
 

@@ -121,7 +121,7 @@ class ClientConnection(asyncio.Protocol):
             self._input_waits()
 
     def _input_waits(self) -> None:
-        """Called when input is buffered, so that a subclass can account for its memory."""
+        """A hook in which a subclass recounts the memory that buffered input uses."""
 
     def eof_received(self) -> bool | None:
         if self._conn is not None:

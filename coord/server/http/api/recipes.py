@@ -148,7 +148,7 @@ class Look:
         self._node = call.node
         self._kind = kind
         self.revision = call.node.views.revision
-        """The revision to report in the response. ``names`` updates it after listing children."""
+        """The revision that ``read_recipe`` reports. ``names`` updates it after each listing."""
         self.size = 0
         """The approximate response size of the znodes read so far, in bytes."""
         self._services: list[tuple[dict[str, Any], Iterator[_Child | None]]] = []

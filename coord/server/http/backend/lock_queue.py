@@ -44,7 +44,7 @@ _SESSION: Final = int(ReadLevel.SESSION)
 
 
 class Grant(NamedTuple):
-    """An acquired lock, with the guard path and token that fence its holder's writes."""
+    """A held lock or leadership, with the guard path and token that fence the holder's writes."""
 
     guard: str
     token: int
@@ -176,7 +176,7 @@ class LockQueue:
         return QueuePosition(contender, len(ahead), blocker or HOLDER)
 
     async def _is_stray(self, name: str) -> bool:
-        """Whether a znode with a contender's name is persistent, and so would never leave."""
+        """Whether an apparent contender is known to be persistent, and so would never leave."""
         request = rq.Exists(join(self._path, name), False, _SESSION)
         try:
             (packed,) = (await self._caller.ask(request)).body

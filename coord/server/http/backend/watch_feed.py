@@ -32,7 +32,7 @@ class Feed:
 
     def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
         self.is_abandoned = is_abandoned
-        """Whether the client has closed its connection."""
+        """Returns whether the HTTP connection has closed."""
         self.on_congested: Callable[[bool], None] = lambda _is_congested: None
         self._pending: list[Push] = []
         self._bytes = 0
