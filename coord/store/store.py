@@ -110,7 +110,7 @@ class MemberStore:
 
     @property
     def rebuilt_because(self) -> str:
-        """Why the tree was rebuilt when this store was opened; "" if it was not."""
+        """Why opening this store built a new tree; "" if the old one was reused."""
         return self._recovery.rebuilt_because
 
     def reader(self) -> TreeReader:

@@ -60,7 +60,7 @@ class SnapshotPolicy:
     """A snapshot is due when the log's growth exceeds both this and the tree's size (but see
     ``delay_eighths``). On a quiet server, a fraction of the tree's size is enough."""
     log_entries_kept: int = LOG_ENTRIES_KEPT_MIN
-    """The number of newest entries kept so that a slow follower can catch up from the log."""
+    """The number of newest entries kept for slow followers, as far as disk space allows."""
     log_bytes_kept_max: int = LOG_BYTES_KEPT_MAX
     """Limits the total size of the entries that ``log_entries_kept`` retains."""
     log_behind_transfer_bytes_max: int = 4 << 30

@@ -66,7 +66,7 @@ class TreeRecovery:
         self._next: tuple[WriteBehind, StateMachine] | None = None
         """The tree that ``build`` has loaded and that ``replace`` has not yet switched to."""
         self.rebuilt_because = ""
-        """Why the tree was rebuilt at start; "" if it was not."""
+        """Why a new tree was built at start; "" if the old one was reused."""
         self._refuses_lost_entries = refuses_lost_entries
         reason = doubt or self._open_if_safe()
         if reason is not None:

@@ -22,7 +22,8 @@ from coord.store.tables.schema import (
 from coord.store.tables.state import load_state
 
 FIRST_HISTORY: Final = 1
-"""The history id of a bootstrapped cluster. A restore or an import chooses a random one."""
+"""The history id of a bootstrapped cluster, and of a joining server's empty tree. A restore or an
+import chooses a random one."""
 
 
 @dataclass(frozen=True, slots=True)

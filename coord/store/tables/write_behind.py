@@ -58,7 +58,7 @@ save no page writes and only lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
 """A flush that is estimated to write at least this much normally runs on a thread."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
-"""A flush of mostly large values normally runs on a thread if it holds at least this much. Such a
+"""A dense flush (``is_dense``) normally runs on a thread if it holds at least this much. Such a
 flush spends its time in the kernel, which can take 15 ms per MiB to find new pages. The thread does
 not hold the GIL during that time, so it rarely delays the event loop."""
 WAITING_CHANGES_MAX: Final = 1_536
@@ -127,17 +127,17 @@ class BehindTable:
         """A sorted view of ``fresh``, for scans."""
         self.found: dict[bytes, tuple[int, int]] = {}
         """The (checksum, length) of each record that ``Records.load`` has read from the engine in
-        the open transaction, or (0, 0) for a missing record. With these values, the commit can
-        update the digest without a second read."""
+        the open transaction, or (0, 0) for a missing record. The length includes the key. The
+        commit can thus update the digest without a second read."""
         self.committed = Overlay()
         self.flushing = Overlay()
         """Invariant: this layer is replaced, never changed, so threads and views can share it."""
         self.merged: Overlay | None = None
         """The value of ``committed`` after the next commit, if ``merge_ahead`` has prepared it."""
         self.large: dict[bytes, tuple[int, int]] = {}
-        """Caches the checksum and length of large records as they are committed. When a record is
-        replaced or deleted, these values are needed to update the digest and the total size.
-        Getting them from the engine would read the whole record from disk."""
+        """Caches the checksum (meaningless for SEALED_BY_WRITER tables) and length of large records
+        as they are committed. Replacing or deleting a record needs them to update the digest and
+        total size. Getting them from the engine would read the whole record from disk."""
         self.late: Callable[[], tuple[bytes, bytes] | None] | None = None
         """A callback that builds an already committed record on demand. It returns (key, record),
         or None if there is nothing new. The journal uses it to delay joining the pieces of its
@@ -224,7 +224,7 @@ class _Flush(NamedTuple):
     written: int
     """An estimate of the bytes that the engine will write."""
     is_dense: bool
-    """Whether the flush consists mostly of large values."""
+    """Whether ``size`` averages at least PAGE_BYTES per change."""
 
 
 class WriteBehind:
@@ -635,7 +635,7 @@ def _scan(
 
 
 class LiveView:
-    """A read view that always shows the latest commit."""
+    """A read view of the latest commit. Subclasses show other states."""
 
     __slots__ = ("env",)
 
