@@ -63,7 +63,7 @@ def cas_named_in(crl: RevocationList, cas: Iterable[x509.Certificate]) -> list[x
 
 
 def is_above(crl: RevocationList, cas: Sequence[x509.Certificate]) -> bool:
-    """Whether the list could revoke one of the intermediate CAs among ``cas``."""
+    """Whether the list and an intermediate CA among ``cas`` name the same issuer."""
     issuer = chains.canonical(crl.issuer)
     return any(chains.canonical(ca.issuer) == issuer for ca in cas if ca.issuer != ca.subject)
 

@@ -121,7 +121,7 @@ class Revoked:
         missing = _serials(each for each in kept if not each.is_retired) - listed
         self.count = len(listed) + len(missing)
         self.digest = _digest(listed | missing)
-        """A hash of the revoked entries, however they are arranged in lists and files."""
+        """A hash of the entries in ``count``, however they are arranged in lists and files."""
         self.missing = len(missing)
         """The number of entries that are in force but missing from the installed lists. Lists whose
         CA appears to be untrusted are not counted."""

@@ -29,8 +29,8 @@ DEFAULT: Final = (STANDBY, "app-partition", "app-term", "app-kill", "app-pause",
 FIRST_EFFECT_S: Final = 1.0
 """Time for the successor to use its fencing token before the old leader's fault is healed."""
 _STANDBY_EXIT_S: Final = 3.0
-"""The time from SIGTERM to SIGKILL for a standby. It has no work to finish, and many programs
-ignore SIGTERM while they wait for their lock."""
+"""The time from SIGTERM to SIGKILL in the STANDBY fault. A standby has no work to finish, and many
+programs ignore SIGTERM while they wait for their lock."""
 _REACT_S: Final = 2.0
 """Time for a copy to join the queue once it has connected, or to act on a change in the queue."""
 

@@ -19,7 +19,8 @@ _SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 
 class Status(NamedTuple):
-    """A process's entry in /proc. ``state`` is as in ps(1), and ``started_s`` is CLOCK_BOOTTIME."""
+    """The /proc entry of a process or thread. ``state`` is as in ps(1), and ``started_s`` is
+    CLOCK_BOOTTIME."""
 
     state: str
     parent: int

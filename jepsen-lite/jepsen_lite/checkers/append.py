@@ -41,7 +41,7 @@ class _List:
     excludes the reader's own appends."""
     writers: dict[Hashable, Op] = field(default_factory=dict)
     appended: dict[int, list[Hashable]] = field(default_factory=dict)
-    """The elements that each transaction appended, in order, by transaction id."""
+    """The elements that each transaction tried to append, in order, by transaction id."""
     positions: dict[Hashable, int] = field(default_factory=dict)
 
 
