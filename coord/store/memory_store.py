@@ -28,7 +28,8 @@ from coord.store.tables.tree_metadata import TreeMetadata, check_metadata, read_
 
 class _TreeFile:
     """The simulated file of one tree generation. ``image`` is None once the content is lost.
-    ``synced`` says whether the content would survive a power loss."""
+    ``synced`` says whether the content would survive a power loss, and is updated when a process
+    ends."""
 
     def __init__(self, inode: int, image: Image) -> None:
         self.device = 1
@@ -71,7 +72,7 @@ class SimDisk:
         self.kept: dict[bytes, tuple[SnapshotMeta, bytes]] = {}
         """Verified snapshots by checksum."""
         self.parts: dict[bytes, bytes] = {}
-        """Unverified snapshots by checksum, either written locally or being received."""
+        """Snapshots that are not kept yet, by checksum."""
         self.unsynced: set[bytes] = set()
         """The checksums of the snapshots that have received data since their last sync."""
         self.free_bytes = 1 << 40

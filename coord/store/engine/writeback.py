@@ -39,8 +39,8 @@ class Writeback:
         self._is_following = False
         self._committed_size = self._sent_size = self._size()
         self._reused_bytes = 0
-        """An estimate of the bytes that commits have written over existing pages instead of
-        appending. Their offsets are unknown, so writeback must cover the whole file to reach
+        """An estimate of the bytes that commits have written over existing pages and that await
+        writeback. Their offsets are unknown, so writeback must cover the whole file to reach
         them."""
 
     def before_commit(self) -> None:

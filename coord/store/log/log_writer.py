@@ -36,7 +36,7 @@ class LogWriter(Protocol):
         ...
 
     def close(self) -> None:
-        """Write everything queued, then stop. Callbacks may still run afterwards."""
+        """Stop. On a real disk, write everything queued first. Callbacks may run afterwards."""
         ...
 
 

@@ -50,7 +50,7 @@ from coord.store.log.log_records import (
 LOG_FORMAT: Final = 1
 """The log's format version. Increment it for any change that older releases cannot read."""
 _TRIM_RECORDS_MAX: Final = 256
-"""The most compacted records that one transaction deletes, so that commits stay fast."""
+"""One transaction deletes at most this many compacted records, so that commits stay fast."""
 
 
 @dataclass(slots=True)
@@ -238,8 +238,8 @@ class RaftLog:
 
     @property
     def is_unlisted(self) -> bool:
-        """Whether the server has joined a running cluster but has not yet recorded that a committed
-        membership lists it.
+        """Whether the server has begun to join a running cluster but has not yet recorded that a
+        committed membership lists it.
 
         Such a server can be unknown to the cluster without having been removed or replaced. The
         leader that admitted the server may have failed before replicating the membership change.

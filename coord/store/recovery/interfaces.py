@@ -56,7 +56,7 @@ class SnapshotStorage(Protocol):
     """
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
-        """Verified snapshots, newest first."""
+        """The kept snapshots, newest first."""
         ...
 
     def read(self, checksum: bytes, offset: int, size: int) -> bytes | None:
