@@ -38,7 +38,7 @@ PARTS: Final = {
 """The names of a transaction's operations, by opcode."""
 _PART_CODES: Final = {name: code for code, name in PARTS.items()}
 NOT_MODELLED: Final = {-102: "ACLs", -125: "quotas", -203: "sizes", -204: "limits"}
-"""Error codes that the model cannot predict, and the feature that each depends on."""
+"""Error codes that this checker does not cover, and the feature that each depends on."""
 ERRORS: Final = {
     0: "success",
     -101: "NoNode",

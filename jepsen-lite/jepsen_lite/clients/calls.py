@@ -168,7 +168,6 @@ class RecordedSession(Session):
         """The latest successful delete. The watch checker needs its revision, which the client does
         not return."""
         self.was_closed = False
-        """Whether a close request has completed successfully."""
 
     # --- overrides of Session ---------------------------------------------------------------------
 

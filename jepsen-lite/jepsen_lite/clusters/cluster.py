@@ -50,7 +50,7 @@ class Node(Protocol):
     directory: Path
 
     async def start(self) -> None:
-        """Start its process, without waiting until it serves."""
+        """Start its process, without waiting until it serves. A remote node raises ClusterError."""
 
 
 async def take_down(node: Node, owner: object) -> None:
@@ -76,7 +76,7 @@ class Cluster(ABC):
     """The client libraries that work with this cluster, the default first."""
     nodes: tuple[Node, ...]
     observers: tuple[Node, ...] = ()
-    """The non-voting servers, which are also the last items of ``nodes``."""
+    """The servers that the run starts as non-voters. They come last in ``nodes``."""
     network: NetworkState
     tls: ReloadingContext | None = None
     """The clients' TLS context, or None for plaintext."""

@@ -85,7 +85,7 @@ class PeerCluster(Cluster):
 
     @abstractmethod
     async def role(self, node: PeerNode) -> str:
-        """Return "leader" or "follower", or "" if the server is not serving."""
+        """Return "leader" or "follower", or "" if the server is unreachable or has no leader."""
 
     async def roles(self) -> list[str]:
         return list(await asyncio.gather(*map(self.role, self.servers)))

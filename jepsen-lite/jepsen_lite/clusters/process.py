@@ -31,7 +31,7 @@ class ServerProcess:
 
     @property
     def pid(self) -> int:
-        """The process id, or 0 if the process is not running."""
+        """The process id, or 0 if the process is remote or not running."""
         return 0 if self._process is None or self._process.poll() is not None else self._process.pid
 
     @property

@@ -58,7 +58,7 @@ class Fault(ABC):
 
     @abstractmethod
     async def stop(self) -> None:
-        """Undo the fault."""
+        """End the fault. Some effects remain, such as a monotonic clock's jump."""
 
 
 def names(nodes: list[Node]) -> list[str]:
