@@ -80,5 +80,5 @@ def is_address(address: str) -> bool:
 
 
 def can_dial(address: str) -> bool:
-    """Whether ``address`` is a valid "host:port" whose host is not a wildcard."""
+    """Whether ``address`` is a valid "host:port" whose host is neither 0.0.0.0 nor [::]."""
     return is_address(address) and not address.startswith(_EVERYWHERE)

@@ -273,7 +273,7 @@ class Tree:
         self._old_bytes = 0
         self.unread: dict[tuple[str, bytes], bytes] = {}
         self.added_nodes = self.added_ephemerals = 0
-        """The batch's creates minus its deletes."""
+        """The batch's net change in the znode and ephemeral counts."""
         self.tombstone_bytes = 0
         """This batch's net change to the total size of old blobs, which no znode uses but which are
         kept for history."""

@@ -51,7 +51,7 @@ class LogEnd:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """The result of a check. ``contents`` and ``log`` are None if they could not be read."""
+    """The result of a check. ``contents`` and ``log`` are None if absent or unreadable."""
 
     diagnosis: Diagnosis
     contents: Contents | None = None

@@ -26,8 +26,9 @@ class FormerCluster:
     members or, after an import, the other initial members."""
     voters: tuple[NodeId, ...]
     session_wait_ms: int
-    """How long the former cluster's clients may keep using their locks after that cluster stops.
-    The restored server normally waits for this time to pass before it first serves."""
+    """How long the former cluster's clients are assumed to keep using their locks after that
+    cluster stops. The restored server normally waits for this time to pass before it first
+    serves."""
     replaced: bool = False
     """Whether the server has finished that wait, so that later starts skip it. A server
     that is restored at other addresses can end the wait early if it finds the former cluster

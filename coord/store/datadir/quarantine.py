@@ -36,8 +36,9 @@ from coord.store.tables.tree_metadata import TreeMetadata, read_metadata
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of checking a log, tree or other file. ``problem`` is "" if it is intact.
-    ``will_rebuild`` marks a tree that needs no repair, because the next start replaces it."""
+    """The result of checking a log, tree or other file. ``will_rebuild`` marks a tree that needs
+    no repair, because the next start will not use it. ``problem`` says why the file is corrupt or
+    will not be used, or is ""."""
 
     path: Path
     problem: str = ""

@@ -79,9 +79,9 @@ from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 
 SESSION_WAIT_MS_MIN: Final = 10_000
-"""By default, a restored server waits at least this long for the former cluster's sessions to
-expire. Sessions opened after the source's last entry have unknown timeouts, so they are assumed to
-use the client's default, which is this value."""
+"""The lowest default for ``FormerCluster.session_wait_ms``. Sessions opened after the source's last
+entry have unknown timeouts, so they are assumed to use the client's default, which is this
+value."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
 """The number of random bytes in a history id. A JSON number can represent 6 bytes exactly."""
@@ -112,7 +112,8 @@ class Restored:
     last_write_ms: int = 0
     """The mtime of the source's most recently modified znode, or 0 if no znode has one."""
     set_aside: Path | None = None
-    """The directory to which the replaced data was moved."""
+    """Where the replaced data was moved. If the restore completed an interrupted move, this is that
+    move's destination."""
     warnings: tuple[str, ...] = ()
     """Signs that the restore may be a mistake."""
 

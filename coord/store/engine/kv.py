@@ -132,7 +132,8 @@ class Environment(Protocol):
         ...
 
     def sync(self) -> None:
-        """Make all commits durable. Flush a ``WriteBehind`` first. Raises StorageError."""
+        """Make all commits durable. A ``WriteBehind`` must be flushed first. Raises
+        StorageError."""
         ...
 
     def used_bytes(self) -> int:
