@@ -42,7 +42,7 @@ def handshakes_under(scheduler: Scheduler) -> RunSteps:
 
 
 class ClientListener:
-    """The listener of the client port.
+    """The listener of the client port and the Unix socket.
 
     ``before_input`` is called before received bytes are handled, and ``on_closed`` after an
     admitted connection ends. ``words`` answers four-letter words. If ``serves_zookeeper`` is set,

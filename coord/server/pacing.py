@@ -213,7 +213,7 @@ class PacedConnection(ClientConnection):
 
 
 class _Newcomer:
-    """Identifies, in a limit report, a connection whose protocol is not known yet."""
+    """Identifies, in a limit report, a client socket that has no gateway connection."""
 
     def __init__(self, address: str) -> None:
         self.session = NO_SESSION

@@ -116,7 +116,7 @@ class ReadQueue:
 
 
 class QueuedTransport:
-    """A TCP transport that is read either by the loop or from the queue, and never by both."""
+    """A socket transport that is read either by the loop or from the queue, and never by both."""
 
     __slots__ = (
         "_is_direct",

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 LISTING_BYTES_MAX: Final = 1 * MIB
 DEADLINE_STEP_MS: Final = 2_000
-"""Deadlines are rounded up to a multiple of this, which groups the sessions into a few sets."""
+"""Deadlines are rounded up to a multiple of this, which groups the entries into a few sets."""
 
 
 def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:

@@ -16,7 +16,7 @@ CHUNK_WEIGHT: Final = 192 * KIB
 """The target weight (encoding cost) of a chunk, about 2 ms of work. It is a multiple of three, so
 that pieces of base64 need no padding."""
 ITEM_WEIGHT: Final = 64
-"""The fixed encoding cost of a number, string or container. A string value adds its length."""
+"""The fixed encoding cost of any value. A string or ``Base64`` value adds its length."""
 
 
 class Base64:

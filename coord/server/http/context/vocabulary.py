@@ -131,7 +131,8 @@ class Vocabulary:
             if not self.names.issuperset(schema["required"])
         }
         """The (required keys, all keys) of each kind of response object. A kind is left out if all
-        its required keys are in ``names``, because an ordinary request could then match it."""
+        its required keys are in ``names``, because an ordinary request could then match it. A kind
+        with ``stat`` is also listed as requiring only ``stat``."""
         self._replies |= {(frozenset({"stat"}), it) for _, it in self._replies if "stat" in it}
 
     def echoed(self, found: Mapping[str, Any]) -> set[str]:
