@@ -50,8 +50,8 @@ class AppliedBatch:
     """The znodes whose sequence counter restarted at 0, as it does below feature level 4. A znode
     stays listed even if its transaction then failed."""
     missing_grants: dict[int, tuple[str, str] | None]
-    """The sessions that had a write refused with NoAuthError by ``Tree.require_role``. Each maps to
-    the (access, path) that its user lacked. One refusal is kept per session."""
+    """The writes that ``Tree.require_role`` refused with NoAuthError, one per session. Maps the
+    session (0 if the write had none) to the (access, path) that the user lacked."""
     unread: dict[tuple[str, bytes], bytes]
     """The large old values that ``changes`` omits. Maps a change's (path, prev_stat) to the value's
     key in the table ``blobs``. The values stay readable in the tree's file until the next flush."""
