@@ -35,9 +35,9 @@ class Outcome(Enum):
 
 @dataclass(slots=True)
 class Op:
-    """One operation of the workload.
+    """One workload operation or ``--app`` event.
 
-    ``process`` identifies the client. ``f`` is the operation's name, ``value`` its argument, and
+    ``process`` identifies its source. ``f`` is the operation's name, ``value`` its argument, and
     ``key`` the object that it acts on. Times are nanoseconds of one monotonic clock (but see
     ``History.has_times``). Only an INFO operation may lack a completion time, and only an OK
     operation has a meaningful ``result``. ``id`` is the index in ``History.ops``.
@@ -111,12 +111,12 @@ class Call:
     op: int = -1
     id: int = -1
     node: str | None = None
-    """The server that answered."""
+    """The server that answered, if recorded."""
 
 
 @dataclass(slots=True)
 class Fault:
-    """One injection of a fault. ``verified`` describes the evidence that it took effect."""
+    """One injection of a fault. ``verified`` describes its observed effect, if any."""
 
     name: str
     targets: list[str]

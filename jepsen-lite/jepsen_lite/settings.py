@@ -60,7 +60,7 @@ class Settings:
     copies: int = 3
     app_timeout_s: float = 30.0
     no_sync: bool = False
-    """Whether kazoo reads without a preceding sync. Stale reads still count as violations."""
+    """Whether to disable ``KazooStore``'s read barrier. Stale reads still count as violations."""
     require_fencing: bool = False
     """Whether a run of ``app`` needs at least one refused stale write in order to pass."""
 

@@ -62,7 +62,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Judgement:
-    """The result of one checker for one history.
+    """The result of one checker, or of jepsen-lite's other checks on a run or history.
 
     ``reasons`` says why the check was inconclusive, if it was. ``figures`` holds its statistics.
     """

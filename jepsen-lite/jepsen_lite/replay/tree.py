@@ -84,7 +84,7 @@ class Tree:
         self.owned: dict[int, dict[str, None]] = {}
         """Open session → paths of its ephemerals, in the order of their creation."""
         self.changes: list[ModelChange] = []
-        """The latest entry's changes, except those to ACLs and quota statistics."""
+        """The latest entry's changes. This class records none for ``amend`` or ``_set_acl``."""
         self.hidden_at: dict[str, int] = {}
         """Path → the latest log index at which the znode changed and its ACL denied anonymous
         reads. Empty without ``check_acls``."""

@@ -57,8 +57,8 @@ class ModelNode:
 
 
 class ModelChange(NamedTuple):
-    """One change to a znode. ``kind`` is CREATED, DELETED or DATA. ``stat`` and ``data`` are None
-    for DELETED, and the ``prev_`` fields are None for CREATED."""
+    """One change to a znode. ``Tree`` records the kinds CREATED, DELETED and DATA. ``stat`` and
+    ``data`` are None for DELETED, and the ``prev_`` fields are None for CREATED."""
 
     kind: int
     path: str

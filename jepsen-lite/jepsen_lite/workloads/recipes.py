@@ -73,10 +73,9 @@ def settle_s(store: Store) -> float:
 
 
 def crashes(worker: Worker) -> bool:
-    """Whether this worker simulates crashing clients.
+    """Whether this is the fifth worker, which callers use to simulate crashing clients.
 
-    Only the fifth worker does. With more crashes, the workload would spend its time waiting for
-    sessions to expire.
+    With more crashes, the workload would spend its time waiting for sessions to expire.
     """
     return worker.process % worker.workers == 4
 

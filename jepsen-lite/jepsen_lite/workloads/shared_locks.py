@@ -30,7 +30,7 @@ HOLD_S: Final = 0.03
 
 
 class _SharedLocks(RecipeWorkload):
-    """A holder makes guarded writes. Sometimes it also tries a write after releasing the lock."""
+    """A holder either crashes or makes guarded writes, sometimes also after releasing the lock."""
 
     capacity: ClassVar[dict[str | None, int]]
     """How many holds of each mode an unused lock must grant at once."""

@@ -63,8 +63,8 @@ class Workload(ABC):
     ok_min: ClassVar[int] = 50
     """A run with fewer successful operations is inconclusive."""
     local_ops: ClassVar[frozenset[str]] = frozenset({"claim", "expired", "gone"})
-    """Operations that usually succeed without the cluster. The fault schedule ignores them when it
-    counts successful operations."""
+    """Operations that the fault schedule does not count as successes, because some can succeed
+    without the cluster."""
     summary: ClassVar[str]
     workers: ClassVar[int] = 10
     takeover_s: ClassVar[float] = 0.0
@@ -91,7 +91,7 @@ class Workload(ABC):
         """Perform one worker's next step, which may consist of several operations."""
 
     async def finish(self, worker: Worker) -> None:  # noqa: B027 - not every workload has any
-        """Make the final reads, once everything is healed and the workers have stopped."""
+        """Perform the final operations, once everything is healed and the workers have stopped."""
 
     async def leave(self, worker: Worker) -> None:  # noqa: B027 - most hold nothing
         """Clean up after a worker's last step, before its client closes."""
