@@ -37,7 +37,7 @@ from coord.app.waiting import QUIET_S, WaitingResponder
 from coord.config.loader import DEFAULT
 from coord.model.authorization import FIRST_USER, NO_USERS
 from coord.model.compiled import is_compiled
-from coord.model.errors import ConfigError, StorageError
+from coord.model.errors import ConfigError, CorruptionError, StorageError
 from coord.node.access import NodeAccess
 from coord.node.peers.bootstrap import Bootstrapper, Join, NewCluster, Wait, hello_after
 from coord.server import output
@@ -509,7 +509,8 @@ class Application:
     def _fatal(self, error: BaseException) -> None:
         """Exit without acknowledging any more requests. After data damage or a bug, set the
         corruption marker, so that the next start verifies the data."""
-        damage = damage_of(error)
+        cause = error.__cause__
+        damage = damage_of(error) or (cause if isinstance(cause, CorruptionError) else None)
         code = exit_code_of(damage or error)
         if damage is not None or code == SOFTWARE:
             self._corruption_marker.note(str(damage or repr(error)))

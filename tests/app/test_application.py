@@ -122,6 +122,16 @@ def test_damage_is_held_against_the_directory(
     assert codes == [70 if isinstance(error, AssertionError) else 74, 74]
 
 
+def test_damage_that_caused_a_storage_error_is_recorded(application, tmp_path):
+    """After log damage during a snapshot installation, the next start did not verify the log."""
+    it, codes = application
+    error = StorageError("no snapshot can be installed")
+    error.__cause__ = CorruptionError("a bad page")
+    it._fatal(error)
+
+    assert (CorruptionMarker(tmp_path).reason(), codes) == ("a bad page", [74])
+
+
 @pytest.mark.parametrize(
     "context",
     [

@@ -508,7 +508,9 @@ class _Installation:
         """Report a failed log write, which must stop the server. A CorruptionError becomes a
         StorageError, because the caller would otherwise assume that the snapshot was rejected."""
         if isinstance(error, CorruptionError):
-            error = StorageError(f"the log is damaged, so no snapshot can be installed: {error}")
+            damage = error
+            error = StorageError(f"the log is damaged, so no snapshot can be installed: {damage}")
+            error.__cause__ = damage  # The cause makes the next start verify the log.
         self._on_done(error)
 
     def _build(self) -> SnapshotMeta:

@@ -472,6 +472,7 @@ def test_a_damaged_log_is_not_taken_for_a_damaged_snapshot(kind, good_writes, mo
     error = install(machine, store, leader.meta)
     assert type(error) is StorageError
     assert "a bad page" in str(error)
+    assert type(error.__cause__) is CorruptionError, "it makes the next start verify the log"
     machine.kill(store)
 
 
