@@ -257,8 +257,7 @@ class Application:
                 await self._listen_for_peers(transport, peer)
                 await self._replace_former_cluster(transport)
         if self._stop_asked.is_set():
-            transport.close()
-            store.close(clean=True)
+            self._stop_before_serving(store, transport)
             return OK
         make_acceptors = self._tls.make_acceptors if self._tls else dict
         watchdog = LoopWatchdog(config, http, make_acceptors, self._notifier)
@@ -526,6 +525,11 @@ class Application:
         self._parts.exit_now(code)
 
     # --- stopping ---------------------------------------------------------------------------------
+
+    def _stop_before_serving(self, store: MemberStore, transport: PeerTransport) -> None:
+        self._deadline.start()
+        transport.close()
+        store.close(clean=True)
 
     async def _leave(
         self,
