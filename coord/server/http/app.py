@@ -149,17 +149,14 @@ async def _require_login(request: web.Request, handler: Handler) -> web.StreamRe
 
 @web.middleware
 async def _keep_spare(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """On a spare connection, serve only SUPERVISION routes, and close it after the response."""
+    """On a spare connection, serve only SUPERVISION routes."""
     connection = request.protocol
     if not isinstance(connection, _Connection) or not connection.is_spare:
         return await handler(request)
     connection.is_silent = False
     if request.path in SUPERVISION:
-        answer = await handler(request)
-    else:
-        answer = problem(503, f"too many connections (limit {CONNECTIONS_MAX}); try another server")
-    answer.force_close()
-    return answer
+        return await handler(request)
+    return problem(503, f"too many connections (limit {CONNECTIONS_MAX}); try another server")
 
 
 class _Connection(PacedHandler):
@@ -208,6 +205,14 @@ class _Connection(PacedHandler):
     def _stop_waiting(self) -> None:
         if self._stalled is not None:
             self._stalled.cancel()
+
+    async def finish_response(
+        self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
+    ) -> tuple[web.StreamResponse, bool]:
+        """Close a spare connection after any response, including a refusal or an error."""
+        if self.is_spare:
+            resp.force_close()
+        return await super().finish_response(request, resp, start_time)
 
     def handle_error(
         self,

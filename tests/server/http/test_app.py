@@ -130,6 +130,14 @@ async def test_a_full_node_still_says_how_it_is(
             assert (answer.status, answer.headers["Connection"]) == (status, "close")
 
 
+async def test_a_spare_connection_is_closed_after_an_error(house, monkeypatch):
+    """It stayed open for further requests, so such clients could keep the probes out."""
+    monkeypatch.setattr(app, "CONNECTIONS_MAX", 0)
+    for method, host, status in (("POST", "localhost", 405), ("GET", "other.example", 421)):
+        async with house.client.request(method, house.url("/livez"), headers={"Host": host}) as it:
+            assert (it.status, it.headers.get("Connection")) == (status, "close")
+
+
 async def test_silent_connections_keep_no_supervisor_out(
     house: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
