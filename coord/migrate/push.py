@@ -198,14 +198,15 @@ def _undo(
     is_gone = False
     with suppress(CoordError), connected(target) as connection:
         failed = [reply.code for reply in connection.call(restoring[::-1]) if reply.code]
-        replies = counted(connection.call(requests), "znodes deleted again", reporter)
-        # Ignore a failure to delete one of the subtree's ancestors. It may have other children, and
-        # does not hinder a retry.
-        failed += [
-            reply.code
-            for path, reply in zip(reversed(created), replies, strict=True)
-            if reply.code not in (0, NoNodeError.code) and is_within(path, scope.roots)
-        ]
+        replies = connection.call(requests)
+        for count, (path, reply) in enumerate(zip(reversed(created), replies, strict=True), 1):
+            # Ignore a failure to delete one of the subtree's ancestors. It may have other children,
+            # and does not hinder a retry.
+            if reply.code not in (0, NoNodeError.code) and is_within(path, scope.roots):
+                failed.append(reply.code)
+            if not count % 1_000:
+                with suppress(OSError):  # A closed terminal must not stop the deletes.
+                    reporter.progress("znodes deleted again", count)
         is_gone = not failed
     if not is_gone:
         reporter.note(

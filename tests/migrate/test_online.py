@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import sqlite3
 from itertools import pairwise
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from coord.cli.common import exits
+from coord.cli.common.progress import Progress
 from coord.cli.migrate import shared
 from coord.migrate import wire
 from coord.migrate.staging import Staging
@@ -222,6 +224,26 @@ def test_the_copy_is_deleted_when_the_staging_table_fails(move, monkeypatch):
     monkeypatch.setattr(Staging, "by_path", failing)
 
     assert "disk is full" in move.run(code=exits.STORAGE).stderr
+    assert move.target.exists("/app") is None
+
+
+def test_a_large_copy_is_deleted_after_the_terminal_has_closed(move, monkeypatch):
+    """Reporting the progress of the deletes failed too, which left most of the copy behind."""
+    move.make("/app")
+    for first in range(0, 3_000, 500):
+        txn = move.source.transaction()
+        for number in range(first, first + 500):
+            txn.create(f"/app/{number}", b"")
+        txn.commit()
+
+    def progress(_reporter, stage, count):
+        if (stage, count) == ("znodes created", 3_000) or "deleted" in stage:
+            raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(Progress, "progress", progress)
+
+    with pytest.raises(OSError, match="Input/output error"):
+        move.run()
     assert move.target.exists("/app") is None
 
 
