@@ -337,8 +337,13 @@ def _highest(chain: _Chain, op: Op, top: Version, following: Ranked | None) -> V
     if following is not None:
         born, version, is_read = following.rank
         return (born, version if is_read else version - 1)
-    for guess in chain.guesses:
-        is_next = guess.f == "write" or (guess.f == "cas" and guess.value["version"] == top[1])
-        if is_next and guess.invoke_ns <= op.end_ns:
-            return (top[0], top[1] + 1)
-    return top
+    begun = [guess for guess in chain.guesses if guess.invoke_ns <= op.end_ns]
+    compared = {guess.value["version"] for guess in begun if guess.f == "cas"}
+    writes = sum(guess.f == "write" for guess in begun)
+    born, version = top
+    # Each unanswered write may have added a version. A plain write fits anywhere, so it is spent
+    # only where no compare-and-set fits.
+    while version in compared or writes:
+        writes -= version not in compared
+        version += 1
+    return born, version
