@@ -47,7 +47,12 @@ class Traffic:
 
     async def finish(self) -> None:
         """Make the final reads with a new client. Raises StoreError."""
-        reader = await self._worker(len(self.workers))
+        try:
+            reader = await self._worker(len(self.workers))
+        except StoreError:
+            # The workload cannot finish, so stop its tasks before their clients are closed.
+            await self._workload.close()
+            raise
         reader.process = FINAL_PROCESS
         try:
             await self._workload.finish(reader)

@@ -170,8 +170,10 @@ async def test_a_run_on_a_cluster_that_keeps_its_data(tmp_path: Path) -> None:
         await cluster.stop()
 
 
-def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch):
-    """The client of the final reads could not connect, and the run ended in a traceback."""
+@pytest.mark.parametrize("workload", ["register", "partitioner"])
+def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch, workload):
+    """The run ended in a traceback, because the client of the final reads could not connect, or
+    because a partitioner was still running when its client was closed."""
     heal = Run._heal
 
     async def heal_in_vain(run, cluster):
@@ -180,9 +182,9 @@ def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch):
         await heal(run, cluster)
 
     monkeypatch.setattr(Run, "_heal", heal_in_vain)
-    monkeypatch.setattr(WORKLOADS["register"], "recorded_clients", ())  # Do not wait for a log.
+    monkeypatch.setattr(WORKLOADS[workload], "recorded_clients", ())  # Do not wait for a log.
     monkeypatch.setattr("jepsen_lite.run.HEALED_WITHIN_S", 0.1)
-    result = go(tmp_path, "register", time_s=1.0, workers=1, request_timeout_s=2.0)
+    result = go(tmp_path, workload, time_s=1.0, workers=1, request_timeout_s=2.0)
     own = result.judgements[0]
     assert "no-recovery" in {finding.rule for finding in own.findings}
     assert any("the final reads failed" in reason for reason in own.reasons)
