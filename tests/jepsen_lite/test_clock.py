@@ -87,3 +87,17 @@ def test_it_is_moved_over_a_socket(tmp_path: Path, machine: Machine) -> None:
     for nonsense in (b"nonsense", b"[]", b'{"speed": 3}', b'{"rate": "fast"}', b'{"rate": -1}'):
         assert "error" in ask(path, nonsense), nonsense
     assert ask(path, b"{}")["monotonic_ms"] == 1_100
+
+
+def test_requests_wait_for_a_paused_server(tmp_path, machine):
+    """Only five could wait, so the request that ends a fault was lost and the clock stayed
+    wrong."""
+    path, clock = tmp_path / "clock", MovableClock()
+    ClockControl(clock, path)
+    with clock._lock:
+        for rate in [0.0] * 20 + [2.0]:
+            with socket.socket(socket.AF_UNIX) as link:
+                link.setblocking(False)
+                link.connect(str(path))
+                link.sendall(json.dumps({"rate": rate}).encode())
+    assert ask(path, b"{}")["rate"] == 2.0
