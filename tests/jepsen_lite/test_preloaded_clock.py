@@ -49,6 +49,13 @@ def test_time_never_goes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     assert shown(tmp_path / "clock", 3.0) == 3.0
 
 
+def test_the_library_does_not_cache_the_file(tmp_path):
+    """An offset fits only the moment at which it is written. Read up to two seconds later, a lower
+    rate set the server's clock back."""
+    environment = PreloadedClock(Path("library"), tmp_path / "clock").environment
+    assert environment["FAKETIME_NO_CACHE"] == "1"
+
+
 @pytest.mark.parametrize("change", [{"rate": 0.0}, {"forward_ms": -1}])
 def test_what_would_harm_is_refused(change: dict[str, float], tmp_path: Path) -> None:
     """Time that stands still leaves waits behind that never end."""

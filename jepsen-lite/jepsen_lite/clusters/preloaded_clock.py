@@ -40,7 +40,9 @@ class PreloadedClock:
         self.environment = {
             "LD_PRELOAD": str(preloaded),
             "FAKETIME_TIMESTAMP_FILE": str(file),
-            "FAKETIME_CACHE_DURATION": "1",
+            # The offset for a new rate fits only the moment of the change. If the file were read
+            # later, the clock would jump, and backward if the rate is lower.
+            "FAKETIME_NO_CACHE": "1",
         }
 
     def begin(self) -> None:
@@ -49,8 +51,7 @@ class PreloadedClock:
         self._tell()
 
     def move(self, rate: float | None = None, forward_ms: float = 0) -> None:
-        """Set the clock's rate and advance it by ``forward_ms``. The change can take two seconds,
-        because libfaketime caches the file. Raises ValueError."""
+        """Set the clock's rate and advance it by ``forward_ms``. Raises ValueError."""
         rate = self._rate if rate is None else rate
         if forward_ms < 0 or rate < RATE_MIN:
             raise ValueError(f"the clock cannot go back or run at a rate below {RATE_MIN}")
