@@ -222,7 +222,7 @@ class Session:
 
     @property
     def is_takeover_ignored(self) -> bool:
-        """Whether ``wanted_takeover_ms`` is set but ``info`` shows no support for takeover."""
+        """Whether the client wants a takeover time, but the server has not announced support."""
         return bool(self.wanted_takeover_ms) and not self.info.get("takeover")
 
     def let_go(self) -> None:

@@ -28,7 +28,7 @@ follower became the leader, slower pings would hold up its Raft messages."""
 _MESSAGE: Final = f"{LARGE_BYTES // 1024} KiB"
 
 Pair = tuple[int, int]
-"""A link's two servers."""
+"""The ids of the servers at the two ends of a peer link."""
 
 
 class LinkTest(NamedTuple):

@@ -60,7 +60,7 @@ SESSION_TIMEOUT_MS: Final = 10_000
 TAKEOVER_MS_MAX: Final = 60_000
 SESSIONS_MAX: Final = 200_000
 SESSION_ID_MAX: Final = 2**64 - 1
-"""Session ids imported from ZooKeeper use all 64 bits."""
+"""The largest session id. Ids imported from ZooKeeper use all 64 bits."""
 EPHEMERALS_PER_SESSION_MAX: Final = 50_000
 EPHEMERALS_LISTED_MAX: Final = 10_000
 """The most ephemeral znodes that a session report lists."""

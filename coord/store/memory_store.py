@@ -72,7 +72,7 @@ class SimDisk:
         self.kept: dict[bytes, tuple[SnapshotMeta, bytes]] = {}
         """Verified snapshots by checksum."""
         self.parts: dict[bytes, bytes] = {}
-        """Snapshots that are not kept yet, by checksum."""
+        """Snapshots that are written or being received but not yet in ``kept``, by checksum."""
         self.unsynced: set[bytes] = set()
         """The checksums of the snapshots that have received data since their last sync."""
         self.free_bytes = 1 << 40

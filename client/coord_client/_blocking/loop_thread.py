@@ -319,7 +319,7 @@ class Background:
     @property
     def can_wait(self) -> bool:
         """Whether the loop and the application's greenlets keep running if the caller waits.
-        This ignores forks."""
+        The answer is not valid in a forked child."""
         is_in_hub = self._mailbox is not None and self._mailbox.is_blocked_by_caller
         return not (self._is_stopped or self._is_on_thread or is_in_hub)
 

@@ -44,7 +44,7 @@ class MultiHold(Held):
 
     @property
     def remaining_s(self) -> float:
-        """Seconds for which ``is_held`` can stay True without another acknowledged heartbeat."""
+        """The smallest ``remaining_s`` of the locks' holds, in seconds."""
         return min(hold.remaining_s for hold in self._holds)
 
     def guards(self) -> list[Guard]:

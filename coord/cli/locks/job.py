@@ -23,8 +23,8 @@ _NOT_FORWARDED: Final = _IGNORED_BY_PYTHON | {
     for name in ("CHLD", "TTOU", "ABRT", "BUS", "FPE", "ILL", "SEGV", "SYS", "TRAP")
 }
 _RESUME_DELAY_S: Final = 0.05
-"""The delay in ``_resume_soon``. ``kill %1`` sends SIGTERM and SIGCONT, and SIGTERM should
-reach the job first."""
+"""The delay before passing SIGCONT on to the job. ``kill %1`` sends SIGTERM and SIGCONT, and
+SIGTERM should reach the job first."""
 
 
 class SignalState(NamedTuple):

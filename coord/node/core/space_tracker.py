@@ -44,8 +44,8 @@ class SpaceTracker:
         self._told: dict[NodeId, bool] = {}
         self._fit_without_history: dict[NodeId, bool] = {}
         self.cluster_has_space = self.has_space
-        """The result of ``is_enough`` that a leader last reported. Until the first report, whether
-        this server had space at startup."""
+        """Whether a leader last reported that enough voters have space (see ``is_enough``). Until
+        the first report, whether this server had space at startup."""
         self.has_leader_reported = False
 
     @property

@@ -88,6 +88,7 @@ class Roster:
             self._adopted = None
 
     def set_feature_level(self, level: int) -> bool:
+        """Record the feature level, and return whether it has changed."""
         has_changed, self._feature_level = level != self._feature_level, level
         return has_changed
 

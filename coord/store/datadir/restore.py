@@ -79,9 +79,9 @@ from coord.store.tables.state import load_state
 from coord.store.tables.write_behind import WriteBehind
 
 SESSION_WAIT_MS_MIN: Final = 10_000
-"""The lowest default for ``FormerCluster.session_wait_ms``. Sessions opened after the source's last
-entry have unknown timeouts, so they are assumed to use the client's default, which is this
-value."""
+"""The minimum of the default wait for the former cluster's sessions to expire after a restore.
+Sessions opened after the source's last entry have unknown timeouts, so they are assumed to use the
+client's default, which is this value."""
 _CLUSTER_ID_BYTES: Final = 16
 _HISTORY_ID_BYTES: Final = 6
 """The number of random bytes in a history id. A JSON number can represent 6 bytes exactly."""

@@ -34,7 +34,8 @@ class RunRecord:
     duration_s: float | None = None
     """How many seconds the run took, if that is known."""
     exit_code: int | None = None
-    """A ``coord cron`` command's exit status, if known; 126 or 127 if it could not start."""
+    """The exit status of the command of ``coord cron``, if known. It is 126 or 127 if the command
+    could not start."""
     detail: str | None = None
     """More about the outcome, such as the first 200 bytes of the exception's ``repr``."""
     until: int | None = None

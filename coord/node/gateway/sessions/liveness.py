@@ -71,7 +71,7 @@ class Liveness:
         self._clients = UnconfirmedClients(context)
         self._grace_ms = context.settings.grace_ms
         self._advanced_ms = self.now_ms
-        """When ``_heartbeats.confirmed_ms`` last advanced."""
+        """When the leader last confirmed a newer batch of heartbeats. Initially the start time."""
         self._cut_off_ms = self.now_ms
         """When this server last had a reason to be cut off."""
         self._reviewed_ms = self.now_ms
