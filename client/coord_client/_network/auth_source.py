@@ -17,7 +17,7 @@ READ_WAIT_S: Final = 0.25
 
 
 class AuthSource:
-    """Fixed credentials, or a file's latest ones with those that worked before as a fallback.
+    """Supplies credentials, fixed or from a file. If new ones fail, it offers those that worked.
 
     Only a server can tell that a token is truncated, or that a password is not in force yet. A
     login therefore calls :meth:`offer`, and reports the server's verdict with :meth:`accepted` or

@@ -96,8 +96,8 @@ class ClusterChoice:
     ) -> tuple[Action, str]:
         """Return the action and the cluster to connect to.
 
-        ``own`` is the cluster used so far, or "". Its servers may be down only temporarily, so the
-        client does not leave it before ``alive_until_ms`` while a host is silent or reports it.
+        ``own`` is the cluster used so far, or "". It may be down only temporarily, so the client
+        stays with it at least until ``alive_until_ms`` if any host is silent or still reports it.
         """
         # Prefer clusters with a quorum: a server without one may be a leftover after a restore.
         working = survey.clusters(with_quorum=True)

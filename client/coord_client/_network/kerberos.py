@@ -22,7 +22,7 @@ class Login(NamedTuple):
     principal: str = ""
     keytab: str = ""
     service: str = "zookeeper"
-    """The SERVICE in each server's principal, SERVICE/HOST, or a full principal that all share."""
+    """The first part of each server's principal (SERVICE/HOST), or a full principal they share."""
 
 
 def parse_login(credential: bytes) -> Login:
