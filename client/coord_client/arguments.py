@@ -50,7 +50,7 @@ def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
 def check_async_client(client: object) -> None:
     """Raise MisuseError if ``client`` is the blocking client. A mock of the asyncio client passes.
 
-    Blocking code would call a recipe's ``acquire()`` without awaiting it, and so hold no lock.
+    Otherwise, blocking code could call a recipe's ``acquire()``, never await it, and hold no lock.
     """
     if hasattr(client, "__enter__") and not hasattr(client, "__aenter__"):
         raise MisuseError(

@@ -1,4 +1,4 @@
-"""Local copies of znodes that follow the cluster, and configuration built on them."""
+"""Local copies of znodes, kept current by watches, and live configuration built on them."""
 
 from __future__ import annotations
 

@@ -82,7 +82,7 @@ class Cache:
         """Prevents other threads from reading a partly applied revision."""
         self._contents = Contents(path)
         self._frozen: Contents | None = None
-        """A copy that snapshots share until the next change."""
+        """A copy of ``_contents``, shared by the snapshots taken before the next change."""
         self._revision = 0
         self._feed: ChangeFeed | None = None
         """The watch that keeps ``_contents`` current. None while the cache is loading or closed."""
@@ -169,7 +169,7 @@ class Cache:
 
     @property
     def revision(self) -> int:
-        """The revision at which the contents equal the tree; 0 before the first load."""
+        """The revision that the contents reflect; 0 before the first load."""
         self._client.check_process()
         with self._lock:
             return self._revision
@@ -196,9 +196,9 @@ class Cache:
     def on_change(self, callback: Callable[[CacheUpdate], object]) -> Callable[[], None]:
         """Call ``callback`` on the client's event loop after each update. It must not block.
 
-        Returns a function that unregisters it.
+        Returns a function that unregisters the callback.
 
-        Register it before the cache first loads to get the initial contents too.
+        Register before the cache first loads to get the initial contents too.
         """
         self._client.check_process()
         return self._callbacks.add(callback)
@@ -236,7 +236,7 @@ class Cache:
         return self._revision
 
     async def wait_current(self) -> None:
-        """Wait until the cache is not stale, has failed to load or is closed.
+        """Wait until the cache has caught up, has failed to load or is closed.
 
         A server sends a watch's events before any reply that reflects them. A cache that is not
         stale is therefore as recent as every reply received, and needs no sync.
@@ -312,7 +312,7 @@ class Cache:
             syncing.result()
         finally:
             if not syncing.cancel() and not syncing.cancelled():
-                syncing.exception()  # Discard the sync's error in favor of the feed's.
+                syncing.exception()  # Mark any error as retrieved; the feed's takes precedence.
 
     async def _load(self, feed: ChangeFeed) -> None:
         contents = Contents(self.path)
