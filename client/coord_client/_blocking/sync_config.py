@@ -30,7 +30,8 @@ T = TypeVar("T")
 
 
 class _Pending(NamedTuple):
-    """An undecoded update. ``last_call`` is the value of ``Background.last_call`` on arrival."""
+    """An undecoded update. ``last_call`` serves to detect client operations that end after the
+    update arrives."""
 
     update: CacheUpdate
     node: CachedNode | None

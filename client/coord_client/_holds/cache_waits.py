@@ -76,7 +76,8 @@ class Copies:
         task.add_done_callback(self._all.pop)
 
     async def wait_current(self) -> None:
-        """Wait for each copy, including copies that are added meanwhile. Decoders do not wait."""
+        """Wait for each copy, including ones added meanwhile. Return at once if the caller is a
+        configuration's decoder."""
         if not self._all or is_decoder.get():
             return
         done: set[asyncio.Task[Any]] = set()

@@ -74,7 +74,7 @@ _callers: Final[dict[threading.Thread, _Caller]] = {}
 Observers = Callable[[], list[Callable[[ExecutorCall], None]] | None]
 """Returns the listeners for the current task's executor calls, or None to record nothing."""
 Activities = dict[threading.Thread, set[object]]
-"""Maps each busy thread to markers, which are opaque objects that identify its current calls. A
+"""Maps each busy thread to markers: opaque objects for telling new activity from old. A
 thread outside a pool can be its own marker."""
 
 
@@ -103,7 +103,7 @@ def busy_threads() -> Activities:
 def sole_caller(thread: threading.Thread) -> Context | None:
     """Return the context of the task whose call ``thread`` is executing, or None if unknown.
 
-    Also return None if the thread is in a program's own pool that has queued calls, because other
+    Also return None if the task explicitly chose a pool that has queued calls, because other
     tasks may have submitted those calls.
     """
     if (caller := _callers.get(thread)) is not None:
@@ -188,7 +188,7 @@ def _activities() -> Activities:
 
     def of(thread: threading.Thread) -> set[object]:
         if (queue := queues[thread]) is not None:
-            # The marker includes the queue's length, so that a changed length counts as new
+            # The marker includes the queue's length, so that newly queued calls can count as new
             # activity. A queue that is merely non-empty may hold only older calls, or the sentinel
             # of a pool that is shut down.
             if call := calls.get(thread.ident):
@@ -229,12 +229,12 @@ def _is_waking(queue: Any, idle: list[threading.Thread]) -> bool:
 
 
 def _queues() -> Any:
-    """Map each pool thread to its queue. Importing the pool's module could fail at exit."""
+    """Map ThreadPoolExecutor threads to their queues. Avoid an import, which could fail at exit."""
     return sys.modules[_THREAD_POOLS]._threads_queues if _THREAD_POOLS in sys.modules else {}
 
 
 def _worker_calls() -> dict[int | None, FrameType | None]:
-    """By thread id, the frame that each worker has entered for its call, if any."""
+    """Map a ThreadPoolExecutor thread's id to its call's outermost frame, or to None if idle."""
     calls: dict[int | None, FrameType | None] = {}
     if _queues():
         loop = sys.modules[_THREAD_POOLS]._worker.__code__
