@@ -41,7 +41,7 @@ T = TypeVar("T")
 Source = Literal["cluster", "file", "default"]
 
 FALLBACK_AFTER_S: Final = 1.0
-"""How long start() waits for the cluster by default if it has a saved or default value."""
+"""How long start() waits for the cluster by default when a fallback value is available."""
 _RECHECK_S: Final = 5.0
 _MODEL_MARKS: Final = (
     "__dataclass_fields__",
@@ -82,7 +82,7 @@ def _is_toml(data: bytes) -> bool:
 
 def _write(file: Path, data: bytes) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
-    replace_file(file.resolve(), data, mode=0o600)  # resolve() preserves a symbolic link.
+    replace_file(file.resolve(), data, mode=0o600)  # Replace a symlink's target, not the link.
 
 
 _DECODERS: Final[dict[str, Callable[[bytes], Any]]] = {"json": json.loads, "toml": _toml}
@@ -317,8 +317,8 @@ class LiveConfig(Generic[T]):
     async def wait_loaded(self, timeout_s: float | None = None) -> T:
         """Wait for :attr:`is_loaded` for up to ``timeout_s`` (None: no limit); return ``value``.
 
-        The wait continues through outages and bad values. Raises OperationTimeoutError. Waiting on
-        a closed or unstarted LiveConfig raises MisuseError or the client's fatal error.
+        The wait continues through outages and bad values. Raises OperationTimeoutError. A
+        LiveConfig that is neither loaded nor open raises MisuseError or the client's fatal error.
         """
         try:
             async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
@@ -349,7 +349,7 @@ class LiveConfig(Generic[T]):
     def error(self) -> Exception | None:
         """The error that makes the znode unusable, such as DecodeError or NoNodeError, or None.
 
-        An empty znode is invalid as JSON or TOML.
+        The "json" and "toml" decoders reject an empty znode.
         """
         self._before_read()
         return self._cache.error or self._error
@@ -381,7 +381,7 @@ class LiveConfig(Generic[T]):
         return ConfigValues(self._cache.changes(), lambda: self._value)
 
     async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """Wait as Cache.wait_for does; return ``value``.
+        """Wait until this object has seen ``revision``; return ``value``. See Cache.wait_for.
 
         :param revision: The revision to reach, such as the :attr:`Stat.mzxid` of a write. None
             means every write that was acknowledged before the call.
@@ -473,7 +473,7 @@ class LiveConfig(Generic[T]):
 
 
 class ConfigValues(Generic[T]):
-    """An async iterator of the values of a LiveConfig or view. It ends when its source closes."""
+    """Yields the values of a LiveConfig or service discovery view until that object is closed."""
 
     def __init__(self, updates: AsyncIterator[object], current: Callable[[], T]) -> None:
         self._updates = updates

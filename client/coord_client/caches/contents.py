@@ -44,7 +44,7 @@ class CacheChange(NamedTuple):
 
     @property
     def kind(self) -> ChangeKind:
-        """CREATED, DELETED or DATA."""
+        """The kind of change: CREATED, DELETED or DATA."""
         if self.old is None:
             return ChangeKind.CREATED
         return ChangeKind.DELETED if self.new is None else ChangeKind.DATA
