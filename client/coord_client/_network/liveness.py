@@ -85,7 +85,7 @@ class Liveness:
         self._confirmed_ms = sent_ms
         self.takeover_at_ms = NEVER_MS
         self._attached_ms = now_ms
-        # After a slow handshake, ping early, or the client may leave before the reply arrives.
+        # After a slow handshake, ping early, or the client may disconnect before it gets a reply.
         self._next_ping_ms = min(now_ms + timeout_ms // 3, sent_ms + timeout_ms * 2 // 5)
 
     def lost(self) -> None:

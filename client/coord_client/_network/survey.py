@@ -19,11 +19,11 @@ This limits the delay that a frozen or unreachable host causes."""
 
 
 async def survey_hosts(hosts: Sequence[Host], dial: Dial, own: str, answer_s: float) -> Survey:
-    """Ask every host, normally at every address. Allow ``answer_s`` for an answer once connected.
+    """Ask every host for its cluster. Allow ``answer_s`` for an answer once connected.
 
     The survey ends at most GRACE_S after a server of cluster ``own`` reports a quorum. An empty
-    ``own`` matches any cluster. Other clusters do not end it early, because a slow ``own`` would
-    then look dead.
+    ``own`` matches any cluster. Other clusters do not end it early, because ``own`` would look
+    dead if it answered slowly.
     """
     answers: list[tuple[Host, Identity]] = []
     found: dict[Identity, tuple[Host, str]] = {}

@@ -144,7 +144,7 @@ async def _wait_handshake_turn() -> None:
 
 @contextlib.asynccontextmanager
 async def _dial_limit(goal: str) -> AsyncIterator[None]:
-    """Raise a TimeoutError that names ``goal`` after DIAL_S.
+    """Raise a TimeoutError that names ``goal`` if the block exceeds DIAL_S.
 
     Windows takes about 2 s to report a refused connection, so a closed port causes this error too.
     """
@@ -231,7 +231,8 @@ class TcpDialer:
         raise error
 
     async def routes(self, host: Host) -> dict[str, Dial]:
-        """Map each IP address of ``host`` to a Dial that connects to it. Raises OSError."""
+        """Return a Dial for each way to reach ``host``, keyed by IP address or "" if none is known.
+        Raises one of DIAL_ERRORS."""
         if host.is_socket or type(self).__call__ is not TcpDialer.__call__:
             return {"": self}  # A subclass may reach the host in another way.
         addresses = await self._resolver.addresses(host, DIAL_S)

@@ -48,7 +48,7 @@ def module(name: str) -> ModuleType:
 
 
 def load(owner: str, names: Mapping[str, Sequence[str]], name: str) -> object:
-    """Find the attribute ``name`` of module ``owner``. ``names`` lists what each module provides.
+    """Import ``name`` for module ``owner``. ``names`` maps source modules to their exports.
 
     The value is not cached, because it may be a test's temporary replacement.
     """
