@@ -57,12 +57,12 @@ class Admin:
     async def change_member(
         self, action: str, node: int, *, dry_run: bool = False, timeout_s: float | None = None
     ) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Add, promote or remove a member; return the fault tolerance (before, after).
+        """Add, promote, demote or remove a member; return the fault tolerance (before, after).
 
         Raises MembershipError or NotLeaderError if the change is not possible now. The client never
         retries.
 
-        :param action: "add", "promote" or "remove".
+        :param action: "add", "promote", "demote" or "remove".
         :param node: The server's id.
         :param dry_run: Whether to report the effect without making the change.
         :param timeout_s: The time limit in seconds. None means the client's default.
@@ -74,7 +74,7 @@ class Admin:
         return before, after
 
     async def transfer(self, to: int = 0, *, timeout_s: float | None = None) -> int:
-        """Start a leadership transfer; return the target's id. ``to=0`` picks the best server."""
+        """Start a leadership transfer; return the target's id. ``to=0`` lets the leader choose."""
         (target,) = await self._call(rq.TRANSFER, {"to": to}, kind=Kind.ONCE, timeout_s=timeout_s)
         return int(target)
 

@@ -19,7 +19,7 @@ def _escape(record: logging.LogRecord) -> bool:
 
 def _keep_on_this_thread(record: logging.LogRecord) -> bool:
     """Under gevent or eventlet, move records from a blocking client's loop to the application's
-    thread. The log handlers' locks are then green locks, which are safe only on that thread."""
+    thread. These libraries patch the log handlers' locks, making them unsafe on other threads."""
     if (relay := application_relay()) is not None:
         relay(partial(logging.getLogger(record.name).handle, record))
     return relay is None
@@ -41,7 +41,7 @@ def repr_of(owner: object, subject: object, **fields: object) -> str:
     """Format an object as ``<Lock '/path' key=value>``.
 
     Debuggers and error reporters call ``repr`` on any thread, and also after a fork. So ``repr``
-    must neither wait nor change anything, and must leave out credentials and the data of znodes.
+    must neither wait nor change anything, and must leave out credentials and other secrets.
     """
     details = "".join(f" {key}={value!r}" for key, value in fields.items())
     return f"<{type(owner).__name__.lstrip('_')} {subject!r}{details}>"

@@ -22,7 +22,7 @@ FROZEN_CLOCK: Final = (
 
 def use_real_clock(loop: asyncio.AbstractEventLoop) -> None:
     """Keep the timers of coord's own ``loop`` running while a test replaces ``time.monotonic``."""
-    if isinstance(loop, asyncio.BaseEventLoop):  # uvloop does not use the module time.
+    if isinstance(loop, asyncio.BaseEventLoop):  # uvloop's timers use libuv's clock.
         vars(loop)["time"] = loop_clock_s
 
 
@@ -39,7 +39,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def is_ended_by_ctrl_c() -> bool:
-    """Whether Ctrl-C has cancelled the main task of ``asyncio.run``, with no ``uncancel`` since."""
+    """Whether ``asyncio.run`` has received Ctrl-C and its main task is being cancelled."""
     handler = signal.getsignal(signal.SIGINT)
     if not isinstance(handler, partial) or not (task := handler.keywords.get("main_task")):
         return False
@@ -56,7 +56,7 @@ def check_loop(own: asyncio.AbstractEventLoop) -> None:
     if running is own:
         return
     if running is None and not own.is_running() and not own.is_closed():
-        return  # The caller is between two calls of run_until_complete.
+        return  # The loop may run again, as between two calls of run_until_complete.
     if own.is_closed():
         raise MisuseError(
             "the event loop that started this client has ended; connect and use the client within "

@@ -1,6 +1,6 @@
 """Access to the private names of Python and of libraries, which any version may remove.
 
-The client uses them to track background calls and to handle shutdown. If a name is missing, the
+The client uses them to track work in executors and to handle shutdown. If a name is missing, the
 client may release locks and leadership later than necessary.
 """
 

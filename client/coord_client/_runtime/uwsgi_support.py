@@ -33,7 +33,7 @@ def _uwsgi() -> Any:
 
 
 def check_settings() -> None:
-    """Warn if a client that starts now cannot work for long, or may not be closed at exit."""
+    """Warn if uWSGI's setup may break a new client or prevent closing it at exit."""
     if (uwsgi := _uwsgi()) is None:
         return
     if not uwsgi.has_threads:
@@ -70,9 +70,10 @@ def _warn_once(text: str) -> None:
 def close_despite_threads(close_all: Callable[[], None]) -> None:
     """Have a stopping uWSGI worker call ``close_all`` if Python's exit handlers cannot run.
 
-    Python runs exit handlers only after all non-daemon threads have ended, but a thread in
-    ``run_forever`` keeps running until the client closes. The worker would thus remain the leader
-    until uWSGI kills it a minute later. A gevent worker never runs Python's exit handlers.
+    Python runs exit handlers only after all non-daemon threads have ended, but a thread in an
+    election's ``run_forever`` keeps running until the client closes. The worker would thus remain
+    the leader until uWSGI kills it a minute later. A gevent worker never runs Python's exit
+    handlers.
     """
     if (uwsgi := _uwsgi()) is None:
         return
