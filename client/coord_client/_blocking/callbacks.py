@@ -36,7 +36,7 @@ def time_left_s(started_s: float, limit_s: float | None) -> float | None:
 
 
 class Overflow(Generic[T]):
-    """Merges the newest values once a backlog is full. By default it keeps the latest."""
+    """Merges new values for a callback whose backlog is full. By default it keeps the latest."""
 
     def add(self, value: T) -> None:
         """Merge a newer value. This runs on the loop, so its cost must not grow with the

@@ -39,13 +39,13 @@ class Ending:
             self._background.read_or(partial(begin, is_exit=processes.is_exiting()), None)
 
     def wait_stopped(self, *, for_all_threads: bool = False) -> bool:
-        """Run :meth:`WorkTable.wait_stopped`, and return whether the work has stopped."""
+        """Wait for the work that was told to stop. Return False if some is still running."""
         self._background.finish(self._work.wait_stopped(for_all_threads=for_all_threads))
         return not self._running()
 
     def must_stay(self) -> bool:
         """Whether an explicit close must first wait for work. Normally only work that has outlived
-        its block counts. During the cleanup at exit, any running work counts."""
+        its ``with`` block counts. During the cleanup at exit, any running work counts."""
         return bool(self._running()) if is_teardown.get() else self._work.has_abandoned()
 
     def leave_block(self, error: BaseException | None) -> None:

@@ -137,7 +137,7 @@ class Channel(Generic[T]):
 
 @contextlib.contextmanager
 def own_hub(library: Library | None) -> Iterator[None]:
-    """When the block ends, free the hub that patched sockets create for this thread."""
+    """When the block ends, free this thread's hub, which monkey-patched sockets create."""
     try:
         yield
     finally:

@@ -155,14 +155,14 @@ class Background:
         self._submitting = native_lock()
         """Guards submission. It is reentrant, because a signal handler may use the client."""
         self._is_stopped = False
-        """Invariant: nothing is submitted once it is True, so that nothing is left waiting."""
+        """Whether :meth:`stop` was called. New calls are then refused, so none is left waiting."""
         self.is_closing = False
-        """Set by ``SyncClient.close`` before it closes the session."""
+        """Whether ``SyncClient.close`` has begun to close the session."""
         self.last_call = object()
         """A marker that is replaced after each wait in :meth:`run` or :meth:`request`. A change
-        tells a configuration that the program may have seen a newer revision."""
+        tells a LiveConfig that the program may have seen a newer revision."""
         self.waits = Waits()
-        """A placeholder that the client replaces with the ``waits`` of its WorkTable."""
+        """The long waits that a closing client can interrupt. SyncClient replaces this default."""
         self._has_blocked_a_loop = False
         self._was_write = False
         self._current_thread: Callable[[], int] = original("_thread", "get_ident")
