@@ -69,9 +69,9 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
             "Coord-Checksum": f"sha256:{meta.checksum.hex()}",
         }
     )
-    await response.prepare(call.request)
     offset = 0
     try:
+        await response.prepare(call.request)
         while offset < meta.length:
             data = call.node.read_snapshot(meta.checksum, offset, CHUNK_BYTES)
             if not data:
@@ -79,7 +79,7 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
             offset += len(data)
             await send(call.request, response, data)
             await call.take_turn()  # ``send`` never yields if the client reads fast.
-    except ConnectionResetError:
+    except ConnectionError:
         pass  # The client can tell from Content-Length that the download is incomplete.
     if offset < meta.length and call.request.transport is not None:
         call.request.transport.abort()

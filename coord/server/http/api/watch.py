@@ -130,8 +130,8 @@ async def _stream(
     call: Call, caller: Caller, feed: Feed, encoder: _EventEncoder, first: bytes
 ) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
-    await response.prepare(call.request)
-    with suppress(ConnectionResetError):  # The client has disconnected or stalled.
+    with suppress(ConnectionError):  # The client has disconnected or stalled.
+        await response.prepare(call.request)
         await send(call.request, response, f"retry: {RETRY_MS}\n\n".encode() + first)
         try:
             await _send_events(call, caller, feed, encoder, response)

@@ -41,7 +41,7 @@ async def wait_applied(node: NodeAccess, revision: int) -> None:
 
 
 async def send(request: web.Request, response: web.StreamResponse, data: bytes) -> None:
-    """Write to a stream. Raises ConnectionResetError if the client disconnects or stalls."""
+    """Write to a stream. Raises ConnectionError if the client disconnects or stalls."""
     for at in range(0, len(data), CHUNK_BYTES):
         try:
             async with asyncio.timeout(STALLED_S):

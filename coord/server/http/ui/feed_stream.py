@@ -62,7 +62,10 @@ async def _serve(
     request: web.Request, services: Services, feed: Feed, listener: Listener, since: Token | None
 ) -> web.StreamResponse:
     answer = web.StreamResponse(headers={"Content-Type": "text/event-stream; charset=utf-8"})
-    await answer.prepare(request)
+    try:
+        await answer.prepare(request)
+    except ConnectionError:
+        return answer  # The tab has disconnected.
     with closing(feed.join_in_steps(listener, since)) as steps:
         await run_steps(services.node.scheduler, steps)
     try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import os
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -206,6 +207,38 @@ async def test_a_client_that_reads_nothing_is_dropped(
         while feeds:
             await api.ask("PUT", "/v1/nodes/large", {"value": "x" * 1_000_000})
     writer.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["/v1/backup", "/v1/watch/large?values=true"])
+async def test_a_reset_during_a_blocked_write_is_no_server_error(api, caplog, path):
+    """aiohttp raises a plain ConnectionError for it, which was logged with a traceback."""
+    await api.post("/v1/nodes/large", {})
+    for number in range(10):
+        await api.post(f"/v1/nodes/{number}", {"value": os.urandom(450_000).hex()})
+    reader, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1_000)
+    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    assert b" 200 " in await reader.readline()
+    for _ in range(10):
+        await api.ask("PUT", "/v1/nodes/large", {"value": "x" * 1_000_000})
+    writer.transport.abort()
+    await until(lambda: not api.server.services.feeds)
+    await api.ask("GET", "/v1/nodes/large")
+
+    assert not [record for record in caplog.records if record.exc_info]
+
+
+@pytest.mark.parametrize("path", ["/v1/backup", "/v1/watch/"])
+async def test_a_client_that_leaves_before_the_headers_is_no_server_error(api, caplog, path):
+    """Sending the headers failed, which was logged with a traceback."""
+    _, writer = await asyncio.open_connection("127.0.0.1", api.port)
+    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    writer.close()
+    async with api.client.get(api.url(path)) as answer:  # It is handled after the first request.
+        assert answer.status in (200, 429)
+    await until(lambda: not api.server.services.backing_up.locked())
+
+    assert not [record for record in caplog.records if record.exc_info]
 
 
 async def test_a_stream_ends_after_a_while(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
