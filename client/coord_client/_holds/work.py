@@ -13,7 +13,7 @@ up, the goals are, by priority:
 A :class:`Work` is in one of these states, and only ever moves down the list:
 
   new        It has no ``owner``. ``adopt`` makes it running.
-  running    It is in the table. ``expect_end`` makes it stopping. ``leave`` makes it abandoned if
+  running    It is in a WorkTable. ``expect_end`` makes it stopping. ``leave`` makes it abandoned if
              the owner has left something running on other threads, and otherwise releasing.
   stopping   It has been told to stop, and has a deadline. ``leave`` acts as above. At the deadline
              the client normally warns (``is_overdue``) but keeps the hold, as the owner is still
@@ -98,7 +98,7 @@ _client_block: Final = ContextVar("coord_client_block", default=0)
 
 
 def is_shutdown(error: BaseException | None) -> bool:
-    """Whether ``error`` asks the program to stop, as opposed to reporting a failure."""
+    """Whether ``error`` is treated as a request to stop rather than a failure."""
     if isinstance(error, SystemExit):
         return not error.code
     return isinstance(error, asyncio.CancelledError | KeyboardInterrupt)
@@ -139,10 +139,10 @@ def _current_owner() -> Owner:
 
 
 def _call_observers() -> list[Callable[[ExecutorCall], None]] | None:
-    """Return the listeners for this task's executor calls.
+    """Return the listeners for this task's executor calls, or None to leave them untracked.
 
-    If coord handles signals, a task outside any work gets an empty list instead of None. Its calls
-    can then be recognized as unrelated, and normally do not keep a hold during a shutdown.
+    If coord handles signals, a task outside any work gets an empty list. Its calls can then be
+    recognized as unrelated, and normally do not keep a hold during a shutdown.
     """
     observers: list[Callable[[ExecutorCall], None]]
     observers = [it.add_call for it in _enclosing.get() if it.owner is not None and not it.is_left]
@@ -158,41 +158,42 @@ class Work:
     def __init__(self, path: str = "") -> None:
         self.path = self.subject = path
         self.owner: Owner = None
-        """Invariant: None unless the work is in its client's table."""
+        """The task or thread responsible for the work. None unless the work is in a WorkTable."""
         self.place = ""
         """The thread to name in warnings, if the work runs on a thread other than its owner."""
         self.is_block = False
-        """A ``with`` block or a recipe encloses the work, so the table is told when the work
-        ends."""
+        """Whether a ``with`` block or recipe encloses the work, and so reports its end."""
         self.is_supervised = False
-        """A recipe stops the work when told to, so closing does not cancel the owner."""
+        """Whether a recipe stops the work on request, so closing need not cancel the owner."""
         self.is_inside = False
-        """The owner has entered, or was started in, the client's ``async with`` block or a newer
-        client's. Also True if the client has no block. An owner outside may be awaiting the close,
-        so waiting for that owner could deadlock."""
+        """Whether the owner entered, or was started in, the client's ``async with`` block or a
+        later client's. Also True if the client has no such block. An owner outside may be awaiting
+        the close, so waiting for that owner could deadlock."""
         self.is_held = bool(path)
-        """The work has a hold that has neither ended nor been revoked."""
+        """Whether the work has a hold that has neither ended nor been revoked."""
         self.slow_at = math.inf
         """When to report that the work is slow to stop."""
         self.is_overdue = False
         self.has_own_warning: Callable[[], bool] = lambda: False
         """Whether the recipe itself warns if the work does not stop in time."""
         self.is_left = False
-        """The owner is done with the work."""
+        """Whether the owner is done with the work."""
         self.was_closed = False
-        """The owner left while the client was closing."""
+        """Whether the owner left the work while the client was closing."""
         self.is_abandoned = False
-        """The release is put off because the owner has left a call or thread running."""
+        """Whether the release is put off because the owner left a call or thread running."""
         self.is_interrupted = False
-        """The owner left by a SystemExit or KeyboardInterrupt that may be ending the process."""
+        """Whether the owner left the work by a SystemExit or KeyboardInterrupt that may be ending
+        the process."""
         self.waits_for_threads = False
-        """The threads from :meth:`threads` keep the hold, as the owner may have awaited them."""
+        """Whether to keep the hold for busy threads that merely might be doing the work."""
         self.older: set[object] = set()
         """Threads and calls that are known to have begun before the work."""
         self.workers: set[threading.Thread] | None = None
         """If set by :meth:`narrow`, the only threads that :meth:`threads` can return."""
         self.own_workers: set[threading.Thread] = set()
-        """The pool threads that the work was waiting for without ``run_in_executor``."""
+        """The pool threads that the work was awaiting, without ``run_in_executor``, when an
+        exception ended it."""
         self.cancellations = 0
         """The owner task's ``cancelling()`` count when the work began. The task may have ignored
         those cancellations, so ``is_cancelled`` counts only later ones."""
@@ -215,11 +216,10 @@ class Work:
 
     @property
     def has_own_calls(self) -> bool:
-        """Whether the work has unfinished calls, as opposed to threads that may be unrelated."""
+        """Whether any unfinished pool call is attributed to this work."""
         return bool(self.calls or self.own_workers)
 
     def note_error(self, error: BaseException | None) -> None:
-        """Add to ``own_workers`` the threads that the work was awaiting when ``error`` ended it."""
         self.own_workers |= abandoned_workers(error)
         if error is not None and self.is_interrupted:
             self.own_workers |= awaited_workers(error, lambda: self._busy_workers(busy_threads))
@@ -229,7 +229,7 @@ class Work:
         call.execution.add_done_callback(lambda _: self.calls.discard(call))
 
     def threads(self, look: Callable[[], Activities] = busy_threads) -> Activities:
-        """The busy threads that may be doing this work. Activity in ``older`` is left out."""
+        """The busy threads that may be doing this work."""
         return {
             thread: newer
             for thread, doing in look().items()
@@ -257,7 +257,7 @@ class Work:
         return [f"thread {each.name}" for each in threads]
 
     def narrow(self, look: Callable[[], Activities]) -> None:
-        """Limit the threads that can keep the hold to the pool workers that are busy now, if any.
+        """If pool workers are busy now, let no other threads keep the hold.
 
         This is for an owner thread that caught SystemExit or KeyboardInterrupt and continues. Its
         later, unrelated threads and calls would otherwise keep the hold for ever.
@@ -300,7 +300,7 @@ class Waits:
         self.is_ended = False
         """Set once the closing client has to wait for work under its holds."""
         self.is_refusing = False
-        """The closing client has waited too long for its work, and now rejects most requests."""
+        """Whether the closing client waited too long for its work and now rejects most requests."""
         self._limits: dict[asyncio.Timeout, Callable[[], bool]] = {}
 
     def check_served(self) -> None:
@@ -360,11 +360,11 @@ class WorkTable:
         self._cleanup_s: Final = min(_CLEANUP_S, stop_timeout_s)
         self._seemed_ending_at = -math.inf
         self.is_signalled = False
-        """The work is being stopped for a shutdown of the process, normally on SIGTERM or
-        Ctrl-C."""
+        """Whether Ctrl-C ended the client's block, or a shutdown interrupted a blocking client."""
         self.is_stopping = False
         self.is_closing = False
-        """Set by :meth:`begin_close`. It restricts new work, and implies ``is_stopping``."""
+        """Whether closing has told all work to stop. This restricts new work, and implies
+        ``is_stopping``."""
         self.on_refusal: Callable[[], object] = lambda: None
         self.on_stopped: Callable[[], object] | None = None
         """Called once no work is running, to finish a close that stopped waiting for the work."""
@@ -404,14 +404,14 @@ class WorkTable:
             )
 
         for work in ahead():
-            # An owner that asks for the lock again has caught its exception, and is not exiting.
+            # Assume that an interrupted owner that asks for the lock again is not exiting.
             work.is_interrupted &= work.owner is not owner
         return await self.waits.run(start, must_end)
 
     def adopt(self, work: Work, hold: Stoppable) -> None:
         work.owner = owner = _current_owner()
         if self.is_stopping and owner is not self._stopper:
-            # The older holds were told to stop, but the owner may check only this new hold.
+            # The older holds were told to stop, but the owner might check only this new hold.
             hold.tell_to_stop()
         work.is_inside = _client_block.get() >= self._block
         work.cancellations = owner.cancelling() if isinstance(owner, asyncio.Task) else 0
@@ -474,7 +474,8 @@ class WorkTable:
 
     @contextlib.asynccontextmanager
     async def recipe(self) -> AsyncIterator[Callable[[Work], None]]:
-        """Enclose a recipe, which passes the work of each of its holds to the yielded function."""
+        """On exit, wait for a recipe's abandoned calls if it was cancelled or the client is
+        closing. The recipe passes each hold's work to the yielded function."""
         works: WeakSet[Work] = WeakSet()
         try:
             yield works.add
@@ -545,8 +546,8 @@ class WorkTable:
         return self.has_signal() or work.is_interrupted
 
     def _is_process_ending(self) -> bool:
-        """Whether the process has recently seemed to be ending. One sample can miss an exception
-        that is between handlers."""
+        """Whether the process has recently seemed to be ending. A single check can miss a
+        SystemExit that is propagating between handlers."""
         if self.has_signal() or self.is_closing or is_main_thread_ending():
             self._seemed_ending_at = _now()
         return _now() < self._seemed_ending_at + _UNWINDING_S
@@ -608,7 +609,7 @@ class WorkTable:
 
     def stop(self, stopper: Owner, *, is_closing: bool) -> None:
         """Tell the work to stop, on behalf of the task or thread ``stopper``. The stopper's work
-        is exempt, unless ``is_closing`` or another thread may be doing part of that work."""
+        is exempt, unless the client is closing or another thread may be doing part of it."""
         is_news = not self.is_stopping or (is_closing and not self.is_closing)
         self.is_stopping, self._stopper = True, stopper
         self.is_closing |= is_closing
@@ -698,7 +699,7 @@ class WorkTable:
         while True:
             is_over = not any(map(is_awaited, self.running()))
             # An executor call may have ended since the last check. Release its hold before
-            # returning, because a web server ends the process right after the client's block.
+            # returning, because a web server may end the process right after the client's block.
             self._check()
             if is_over and not any(map(is_awaited, self.running())):
                 return
