@@ -27,7 +27,7 @@ class NoInstanceError(CoordError):
 
 
 class StateSource(Protocol):
-    """An asyncio or blocking ServiceView."""
+    """Provides a service's state, as a ServiceView does."""
 
     @property
     def state(self) -> ServiceState:
@@ -47,7 +47,7 @@ class Pick:
         self._finish = [finish]
 
     def succeed(self) -> None:
-        """Record that the instance answered."""
+        """Record that the request succeeded."""
         self._end(True)
 
     def fail(self) -> None:

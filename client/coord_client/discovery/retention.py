@@ -112,7 +112,8 @@ class Retention:
 
     @classmethod
     def load(cls, saved: dict[str, Any], shift_s: float = 0) -> Retention:
-        """Restore a :meth:`dump`. Raises BadArgumentsError, LookupError, TypeError, ValueError."""
+        """Restore a :meth:`dump`. Damaged data can raise BadArgumentsError, LookupError, TypeError
+        or ValueError."""
         service, release_at_s = str(saved["service"]), saved["release_at_s"]
         lost = [
             _Loss(Instance(service=service, **each), float(at_s) + shift_s, int(before))

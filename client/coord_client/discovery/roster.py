@@ -13,7 +13,7 @@ from coord_client.discovery.retention import RETAIN_S, Retention, Selection, dum
 from coord_client.discovery.state import ServiceState
 
 _RETENTIONS_MAX: Final = 1_024
-"""The most tags per service for which losses are recorded. Without a limit, the unique tags of
+"""The maximum number of retentions per service. Without a limit, those for the unique tags of
 crashed instances would pile up."""
 
 

@@ -45,7 +45,7 @@ class Service:
         the port.
     :param weight: The instance's relative share of the requests, from 1 to 256.
     :param tags: Labels by which consumers select instances.
-    :param backup: Whether the instance is used only when no other is available.
+    :param backup: Whether the instance is used only when no regular instance is available.
     :param healthy: Whether the instance is able to serve requests.
     :param root: The znode under which services are registered.
     :param acl: The ACL of new znodes. By default an instance inherits its service's ACL.
@@ -154,7 +154,7 @@ class Service:
 
         :param weight: The instance's relative share of the requests, from 1 to 256.
         :param tags: Labels by which consumers select instances.
-        :param backup: Whether the instance is used only when no other is available.
+        :param backup: Whether the instance is used only when no regular instance is available.
         :param meta: Key-value metadata, such as a version or a zone.
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
@@ -163,7 +163,7 @@ class Service:
         await self._wait_published(timeout_s)
 
     async def drain(self, timeout_s: float | None = None) -> None:
-        """Ask consumers to send no new requests. Keep serving until they have had time to react."""
+        """Ask consumers to send no new requests. The caller must keep serving until they react."""
         self._change(draining=True)
         await self._wait_published(timeout_s)
 
