@@ -22,7 +22,7 @@ from coord.server.http.api.watch import Feed
 from coord.server.http.backend import watch_feed
 from coord.server.http.common import waiting
 from coord.watch import notify
-from tests.server.http.api.conftest import ANN, Api
+from tests.server.http.api.conftest import ANN, ROOT, Api
 from tests.support.polling import until
 
 
@@ -209,21 +209,26 @@ async def test_a_client_that_reads_nothing_is_dropped(
     writer.close()
 
 
+def as_root(path):
+    login = ROOT["Authorization"]
+    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: {login}\r\n\r\n".encode()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("path", ["/v1/backup", "/v1/watch/large?values=true"])
 async def test_a_reset_during_a_blocked_write_is_no_server_error(api, caplog, path):
-    """aiohttp raises a plain ConnectionError for it, which was logged with a traceback."""
+    """It raises a plain ConnectionError in aiohttp, which was logged with a traceback."""
     await api.post("/v1/nodes/large", {})
     for number in range(10):
         await api.post(f"/v1/nodes/{number}", {"value": os.urandom(450_000).hex()})
     reader, writer = await asyncio.open_connection("127.0.0.1", api.port, limit=1_000)
-    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    writer.write(as_root(path))
     assert b" 200 " in await reader.readline()
     for _ in range(10):
         await api.ask("PUT", "/v1/nodes/large", {"value": "x" * 1_000_000})
     writer.transport.abort()
-    await until(lambda: not api.server.services.feeds)
-    await api.ask("GET", "/v1/nodes/large")
+    services = api.server.services
+    await until(lambda: not services.feeds and not services.backing_up.locked())
 
     assert not [record for record in caplog.records if record.exc_info]
 
@@ -232,9 +237,9 @@ async def test_a_reset_during_a_blocked_write_is_no_server_error(api, caplog, pa
 async def test_a_client_that_leaves_before_the_headers_is_no_server_error(api, caplog, path):
     """Sending the headers failed, which was logged with a traceback."""
     _, writer = await asyncio.open_connection("127.0.0.1", api.port)
-    writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    writer.write(as_root(path))
     writer.close()
-    async with api.client.get(api.url(path)) as answer:  # It is handled after the first request.
+    async with api.client.get(api.url(path), headers=ROOT) as answer:  # It is handled second.
         assert answer.status in (200, 429)
     await until(lambda: not api.server.services.backing_up.locked())
 
