@@ -97,7 +97,7 @@ class LeaderElection(Lock):
 
     async def leader(self, timeout_s: float | None = None) -> str | None:
         """Return the leader's identity, or None if there is no leader."""
-        # A subclass's holder() may take no timeout_s, so pass it only if the caller gave one.
+        # A subclass's holder() might not accept timeout_s, so pass it only if given.
         holder = await (self.holder() if timeout_s is None else self.holder(timeout_s))
         return None if holder is None else holder.data.decode()
 
@@ -146,7 +146,7 @@ class LeaderElection(Lock):
                             # Pass the error to the hold here, because term() swallows it.
                             leadership.leave(error)
                             raise
-                # Wait for calls that the work left running, or they could overlap the next term.
+                # Wait for abandoned executor calls, or they could overlap the next term.
                 await leadership.work.wait_over()
 
     async def leaders(self) -> AsyncIterator[Holder | None]:
@@ -192,7 +192,7 @@ async def _lead(work: Callable[[Hold], Awaitable[object]], leadership: Hold) -> 
 
 @contextlib.contextmanager
 def noting_failure(leadership: Hold) -> Iterator[None]:
-    """Mark the leadership's tracing span as failed if the block raises an Exception."""
+    """If the block raises an Exception, record its type for the leadership's tracing span."""
     try:
         yield
     except Exception as error:

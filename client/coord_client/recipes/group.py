@@ -91,7 +91,8 @@ class Group:
         example until the previous session of a restarted process expires.
 
         With ``background``, returns immediately and joins as soon as the cluster and the name are
-        available. Refusals are logged and retried; see :attr:`Membership.is_member`.
+        available. It retries after errors, and logs the first. Check :attr:`Membership.is_member`
+        for success.
 
         :param name: The member's name, which is unique within the group.
         :param data: What others see about the member, such as its address.
@@ -108,7 +109,7 @@ class Group:
         return membership
 
     def new_membership(self, name: str, data: bytes) -> Membership:
-        """A member that has not joined yet.
+        """Return a membership that has not joined yet.
 
         :meta private:
         """
@@ -132,7 +133,7 @@ class Group:
         return members.checked()
 
     def view(self, *, background: bool = False, timeout_s: float | None = None) -> GroupView:
-        """A live view, to be used with ``async with``.
+        """Return a live view of the members, for ``async with``.
 
         With ``background``, entering does not wait: the view is empty and stale until it loads.
         Otherwise entering waits up to ``timeout_s``. If that is None, it waits for the cluster
@@ -206,7 +207,8 @@ class Membership:
         self._path = path
         self._data = data
         self._told = data
-        """The data last sent to the znode. An update counts only once it has completed."""
+        """The data that the znode is assumed to hold. It is set before a create, but after an
+        update."""
         self._stat: Stat | None = None
         self._is_prepared = self._has_joined = self._has_left = False
         self._joined_ms = 0
@@ -229,7 +231,7 @@ class Membership:
 
     async def enter(self, *, wait: bool, timeout_s: float | None = None) -> None:
         """Create the member's znode, and recreate it whenever it is lost."""
-        # A timeout is not definite: others may see the member until it is withdrawn.
+        # Despite a timeout, the create may succeed, so others may see the member for a while.
         async with time_limit(f"join {self._path}", wait_limit_s(timeout_s), definite=False):
             await self._create(wait=wait)
         self.keep_joined()
@@ -402,7 +404,7 @@ class Membership:
 
 
 class GroupView:
-    """The members, kept up to date in the background; see ``members`` and ``wait_changed``."""
+    """A view of a group's members, kept up to date in the background."""
 
     __enter__ = ASYNC_ONLY
 
@@ -423,7 +425,7 @@ class GroupView:
         self._failure: CoordError | None = None
         self._client = client
         self.path: Final = path
-        """The path that this object follows."""
+        """The path of the group's znode."""
         self._not_entered = f"the view of {path} is not open: enter it with `with` or `async with`"
         self._roster = _Roster(client, path)
         self._lock = native_lock()
