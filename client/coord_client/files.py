@@ -25,7 +25,7 @@ _OF_CONTENTS: Final = frozenset({"security.evm", "security.ima"})
 
 
 def read_text(path: Path, *, bytes_max: int = 16 * 1_024 * 1_024) -> str:
-    """Read a text file that a person wrote, as ``decode_text`` does. Raises ConfigError."""
+    """Read a UTF-8 or UTF-16 text file, converting CRLF to LF. Raises ConfigError."""
     return decode_text(read_bytes(path, bytes_max=bytes_max), os.fspath(path))
 
 
@@ -100,7 +100,7 @@ def overwrite_file(
         return os.open(name, flags | getattr(os, "O_NOFOLLOW", 0), dir_fd=dir_fd)
 
     def fill(contents: bytes) -> None:
-        # Truncating first would show readers an empty file, and free space that the write needs.
+        # Truncate last, so that the file is not emptied and the write can reuse its disk space.
         done = file.seek(0)
         while done < len(contents):
             done += os.write(file.fileno(), contents[done:])
@@ -142,8 +142,8 @@ def _attributes(path: Path, dir_fd: int | None) -> dict[str, bytes]:
 def _copy_metadata(
     fd: int, old: os.stat_result, owner: Owner | None, attributes: dict[str, bytes]
 ) -> list[str]:
-    """Copy the owner, attributes and mode, and return what could not be set. The owner comes
-    first, because changing it can clear mode bits and capabilities."""
+    """Copy the owner, attributes and mode. Return which ids and attributes could not be set. The
+    owner comes first, because changing it can clear mode bits and capabilities."""
     lost: list[str] = []
     if sys.platform != "win32":
         user, group = owner or (-1, -1)

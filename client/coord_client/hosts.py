@@ -166,7 +166,7 @@ class Rotation:
         self._next = 0
 
     def failed(self) -> None:
-        """Record a failed connection attempt."""
+        """Count a failed or skipped host toward the backoff."""
         self._failures += 1
 
     def succeeded(self) -> None:

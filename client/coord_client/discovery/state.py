@@ -19,7 +19,7 @@ class ServiceState:
     """The instances, whatever their status. A view lists the registered ones, sorted by id."""
     lost: tuple[Instance, ...] = ()
     """Healthy instances that disappeared without draining and have not returned. After
-    ``retain_s``, the service's next change removes them."""
+    the view's ``retain_s``, the service's next change removes them."""
     drained: frozenset[str] = frozenset()
     """Each id and ``@HOST:PORT`` that an operator has drained, whether or not it is registered."""
     invalid: Mapping[str, str] = field(default_factory=dict)
@@ -37,7 +37,7 @@ class ServiceState:
         return self.select()
 
     def select(self, *tags: str) -> tuple[Instance, ...]:
-        """Like :meth:`healthy`, but with backups only if there is no other instance.
+        """Return the :meth:`healthy` instances, leaving out backups unless all are backups.
 
         :param tags: Only instances with all these tags are returned.
         """

@@ -52,7 +52,7 @@ class _States(ConfigValues[T]):
 class View(Generic[T]):
     """The base of ServiceView and Catalog. Use ``async with``.
 
-    Reads are local and thread-safe. During an outage they return the last known state.
+    The properties are local, thread-safe reads. During an outage the view keeps its last state.
 
     If most instances of a service or tag lose their sessions together, they stay available. Once
     some instance is registered and healthy, the lost ones normally remain for up to ``retain_s``.
@@ -131,7 +131,7 @@ class View(Generic[T]):
         return states
 
     async def wait_for(self, revision: int | None = None, timeout_s: float | None = None) -> T:
-        """Wait as Cache.wait_for does; return the state.
+        """Wait until the view reaches ``revision``, and return the state; see Cache.wait_for.
 
         :param revision: The revision to reach, such as the :attr:`Stat.mzxid` of a write. None
             means every write that was acknowledged before the call.
@@ -253,7 +253,7 @@ class Catalog(View[Mapping[str, ServiceState]]):
 
     @property
     def services(self) -> Mapping[str, ServiceState]:
-        """An immutable snapshot, sorted by name. An unchanged service keeps its state object."""
+        """An immutable snapshot, sorted by name. Updates reuse unaffected services' states."""
         return self._current()
 
     def get(self, name: str) -> ServiceState:
