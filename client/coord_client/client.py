@@ -117,7 +117,8 @@ class Client:
     If the program has its own SIGTERM handler, as a web server does, the client learns of the
     shutdown only when its block ends. Meanwhile, a cancelled recipe may leave calls running on
     other threads. These calls lose their hold after ``stop_timeout_s``. To keep the hold, leave the
-    block before that timeout, or within 5 seconds after the recipe ends.
+    block before that timeout, or within 5 seconds (``stop_timeout_s``, if that is less) after the
+    recipe ends.
     """
 
     def __init__(
@@ -316,8 +317,8 @@ class Client:
         await self._close(self._end)
 
     async def _close_after_work(self, error: BaseException | None) -> None:
-        """Stop the work under the holds, and then close the client. The wait is limited, because
-        some programs stop their threads only after this returns."""
+        """Tell the work under the holds to stop, and close the client once the work ends. This call
+        may return earlier, because some programs stop their threads only after it returns."""
         self.work.begin_close(asyncio.current_task(), error, is_exit=False)
         try:
             async with self._awaiting_work:
@@ -364,8 +365,8 @@ class Client:
             return
         self._loop_end = None
         self._callbacks.clear()
-        # Drop any pending close_soon(). Closing stops the polling of the work, so resume() below
-        # might wait for ever.
+        # Drop any pending close_soon(). If it ran, it would cancel the work's polling timer, and
+        # resume() below might wait for ever.
         self.work.on_stopped = None
         self.work.pause(has_loop_ended=True)
         self._watches.close(closed_error())
@@ -1007,7 +1008,7 @@ class Client:
         return self._full(checked_path(path))
 
     def client_path(self, path: str) -> str:
-        """The inverse of :meth:`server_path`."""
+        """``path`` without the chroot."""
         return self._strip(path)
 
     async def submit(self, request: rq.Request, kind: Kind, *, bounded: bool = True) -> Reply:
@@ -1050,7 +1051,7 @@ class Client:
         return task
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run cleanup ``work`` in the background, or skip it if the client is closed."""
+        """Run ``work`` in the background, or skip it if the client is closed."""
         if self._session.state is ConnectionState.CLOSED:
             work.close()
         else:
