@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Callbacks(Generic[T]):
-    """Callbacks that any thread may add and remove. One that raises does not affect the others."""
+    """Callbacks that any thread may add and remove. An Exception from one is only logged."""
 
     def __init__(self, path: str) -> None:
         self._path = path

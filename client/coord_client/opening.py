@@ -123,7 +123,7 @@ def _takeover_ms(takeover_s: object, timeout_ms: int) -> int:
 
 
 def _check(session_timeout_s: object, request_timeout_s: object, name: object, tls: object) -> None:
-    """Reject invalid arguments, which would otherwise be retried and look like an outage."""
+    """Reject invalid arguments early. Some would fail every connection, like an outage."""
     if (
         not isinstance(session_timeout_s, SupportsFloat)
         or not 0 <= float(session_timeout_s) < math.inf

@@ -78,9 +78,9 @@ class Operation:
         self.seq = 0
         self.in_flight = False
         self.resent: ResentRead | None = None
-        """Set on a resent Get or Exists that later writes may have overtaken, to correct it."""
+        """Corrects the result of a resent Get or Exists that later writes may have overtaken."""
         self.later: LaterWrite | None = None
-        """Set on a write that may have overtaken a resent read, until its result is known."""
+        """Passes this write's result to the resent reads that it may have overtaken."""
 
     @property
     def may_have_happened(self) -> bool:
@@ -131,7 +131,7 @@ class Operation:
 
 
 def note_later_writes(operations: Iterable[Operation]) -> None:
-    """Link each Get or Exists that awaits a reply to the writes that were sent after it."""
+    """Link each unanswered Get or Exists to the writes that were sent after it."""
     reads: list[Operation] = []
     for operation in operations:
         if isinstance(operation.request, Get | Exists) and not operation.waiter.done():

@@ -61,12 +61,12 @@ def _clients() -> list[_Client]:
 
 
 def is_exiting() -> bool:
-    """Whether :func:`begin_exit` has been called or the cleanup at exit has begun."""
+    """Whether the cleanup at exit has begun, or :func:`begin_exit` has recorded a signal."""
     return _exit().has_begun
 
 
 def is_signalled() -> bool:
-    """Whether :func:`begin_exit` has been called in this process."""
+    """Whether :func:`begin_exit` has recorded that a signal is ending this process."""
     return _exit().is_signalled
 
 
@@ -111,12 +111,12 @@ def forget(resource: _Closable | None) -> None:
     if resource is not None:
         _open.pop(resource, None)
         # Once the main thread closes a resource during the exit, other threads cannot open clients.
-        # Their own calls here do not set the flag, because they may need a new client to finish.
+        # A close on another thread has no such effect: that thread may need a new client to finish.
         _exit().has_closed |= is_exiting() and threading.current_thread() is threading.main_thread()
 
 
 def interrupt_clients() -> None:
-    """Tell the blocking clients' work to stop. Work that runs only on the main thread is exempt.
+    """Tell the blocking clients' work to stop if it may be running outside the main thread.
     A signal handler may call this."""
     for client in _clients():
         client.interrupt()
@@ -129,7 +129,7 @@ def begin_exit() -> None:
 
 
 def _stop_work(*, for_all_threads: bool) -> bool:
-    """Tell all clients' work to stop, wait a limited time, and return whether it has ended."""
+    """Tell the blocking clients' work to stop, wait for it, and return whether it has ended."""
     _exit().has_begun = True
     for client in (clients := _clients()):
         client.stop()
