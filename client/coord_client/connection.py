@@ -111,7 +111,7 @@ class Connector:
         its closing as a client crash, so a reconnect keeps it open until a handshake succeeds."""
         self._has_warned_of_takeover = False
         self._is_proven = False
-        """Whether the server on ``_link`` has accepted this client."""
+        """Whether the server has accepted this client on the latest connection."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -292,7 +292,8 @@ class Connector:
             survey,
             own,
             has_session=bool(session.session_id),
-            # Also wait for other clients' sessions, which can expire a heartbeat interval later.
+            # Wait for a silent cluster until its sessions can time out. Other clients' sessions
+            # can outlast ours by a heartbeat interval.
             alive_until_ms=session.timeout_at_ms + session.timeout_ms // 3,
             now_ms=self._clock_ms(),
         )
@@ -361,7 +362,7 @@ class Connector:
         logger.warning("%s", text)
 
     def loss_cause(self, session_id: int) -> str | None:
-        """Why ``session_id`` lost its locks or znodes; None if the session is closing or closed."""
+        """Why ``session_id`` may have expired; None if the current session is closing or closed."""
         session, now_ms = self._session, self._clock_ms()
         if session.is_closing or session.state is ConnectionState.CLOSED:
             return None
@@ -391,8 +392,8 @@ class Connector:
             )
 
     def _begin_outage(self, now_ms: int, cause: str) -> None:
-        """Record the start of an outage. If a heartbeat was missed, the outage counts from then,
-        because the server may have lost its quorum before the connection ended."""
+        """Record the start of an outage. It may be backdated to a missed heartbeat, because the
+        server may have lost its quorum before the connection ended."""
         session, since_ms = self._session, now_ms
         if session.timeout_at_ms:
             missed_ms = session.timeout_at_ms - session.timeout_ms * 2 // 3

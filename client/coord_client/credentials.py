@@ -2,8 +2,7 @@
 
 A login lasts for one connection, so each new connection sends all credentials again. A credential
 that no server has accepted is normally dropped when its caller stops waiting. An accepted
-credential is kept until a newer one replaces it. A Kerberos credential is sent as a single-use
-token.
+credential is kept until it is replaced. A Kerberos credential is sent as a single-use token.
 """
 
 from __future__ import annotations
@@ -128,7 +127,7 @@ class Credentials:
     def add(self, request: Auth, waiter: Waiter) -> None:
         """Store a credential; ``waiter`` receives the server's reply. Raises LimitError."""
         self._all = [each for each in self._all if each.is_wanted]
-        # Drop an accepted copy of a Kerberos credential, or both would send one single-use token.
+        # Drop an accepted duplicate, or the same single-use Kerberos token would be sent twice.
         if request.scheme == KERBEROS:
             self._all = [it for it in self._all if not (it.is_accepted and it.request == request)]
         if sum(not each.is_replaced_by(request) for each in self._all) >= CREDENTIALS_MAX:
@@ -159,7 +158,7 @@ class Credentials:
         return encode_request(xid, request)
 
     def needing_tokens(self) -> list[Auth]:
-        """The Kerberos credentials, which need an entry in ``tokens`` before each connection."""
+        """Return the Kerberos credentials that need a fresh token on each new connection."""
         return [it.request for it in self._all if it.request.scheme == KERBEROS and it.is_wanted]
 
     def give_up(self, request: Auth, error: CoordError) -> bool:
@@ -191,8 +190,8 @@ class Credentials:
     def _replace_older(self, newer: _Credential) -> None:
         place = next((at for at, each in enumerate(self._all) if each is newer), 0)
         kept = [each for each in self._all[:place] if not each.is_replaced_by(newer.request)]
-        # A server may accept the other credentials only after the first has logged in. So if
-        # ``newer`` replaces the first, put a copy of ``newer`` there. Do not copy a Kerberos
+        # A server can refuse some credentials until the client has logged in. So if ``newer``
+        # replaces the first credential, put a copy of ``newer`` first. Do not copy a Kerberos
         # credential, because its token is valid only once.
         if kept and kept[0] is not self._all[0] and newer.request.scheme != KERBEROS:
             kept.insert(0, _Credential(newer.request, newer.waiter, is_accepted=True))
@@ -230,7 +229,7 @@ class RotatingCredentials(Credentials):
         super().__init__()
         self._source = source
         # Begin with the credentials that last worked. Falling back to them later may be impossible,
-        # because the number of credentials cannot change during start().
+        # because the number of credentials cannot change during Client.start().
         self.offer = source.working or tuple(source)
         self._is_faultless = True
         """Whether the present connection has accepted every credential so far."""
@@ -248,9 +247,9 @@ class RotatingCredentials(Credentials):
             nobody.cancel()
             waiters = [nobody] * len(requests)
         elif len(waiters) != len(requests):
-            return  # start() is waiting for a fixed number of replies.
-        # After start(), mark new credentials as accepted. If an accepted credential is refused, the
-        # client reconnects instead of going on without that identity.
+            return  # Client.start() is waiting for a fixed number of replies.
+        # After Client.start(), mark new credentials as accepted. If an accepted credential is
+        # refused, the client reconnects instead of going on without that identity.
         self._all = [
             _Credential(request, waiter, is_accepted=waiter.done())
             for request, waiter in zip(requests, waiters, strict=True)
