@@ -64,7 +64,7 @@ async def commit_with_puts(multi: rq.Multi, acl: tuple[Acl, ...], write: Send, r
         reads = (read(rq.Exists(each, False, ReadLevel.LINEARIZABLE)) for each in to_read)
         answers = await asyncio.gather(*reads, return_exceptions=True)
         for path, answer in zip(list(to_read), answers, strict=True):
-            if isinstance(answer, NoAuthError):  # A rejection will correct a wrong guess.
+            if isinstance(answer, NoAuthError):  # Unreadable, so keep the current guess.
                 del to_read[path]
             elif isinstance(answer, Reply | NoNodeError):
                 exists[path] = isinstance(answer, Reply)

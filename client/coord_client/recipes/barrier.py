@@ -98,9 +98,9 @@ class Barrier:
 
 
 class _SeenParticipants:
-    """Remembers the participants that were present at any time since the caller entered.
+    """Remembers the participants that were present at any time since ``enter`` began.
 
-    Reverting the tree can restore an old ``round`` znode under a path whose sequence numbers have
+    ``coord revert`` can restore an old ``round`` znode under a path whose sequence numbers have
     restarted. New participants could then have numbers below the one in ``round``, and seem to be
     admitted. The caller therefore trusts ``round`` only after seeing enough participants to fill
     that round. This check is skipped if the watch may have missed participants.
@@ -169,7 +169,7 @@ class DoubleBarrier:
 
     @not_enterable("needs a matching leave(): write `async with barrier:`, or await both calls")
     async def enter(self, timeout_s: float | None = None) -> Hold:
-        """Wait for a full round. The others wait in ``leave`` while the returned hold is valid.
+        """Wait until the round is full. Others wait in ``leave`` while the returned hold is valid.
 
         Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or SessionExpiredError
         if the round has started but this participant has lost its session or its znode.
@@ -234,13 +234,14 @@ class DoubleBarrier:
             await self._dir.create(_ROUND, b"%d" % admitted[-1], before=before)
 
     async def _is_ours(self, own: Created) -> bool:
-        """Whether ``own`` still exists in this session. A recreated path reuses znode names."""
+        """Whether ``own`` still exists in this session. If the barrier's path was recreated,
+        another znode may have its name."""
         stat = await self._client.exists(own.path, timeout_s=math.inf)
         is_same = stat is not None and stat.czxid == own.stat.czxid
         return is_same and own.stat.ephemeral_owner == self._client.session_id
 
     async def _round(self) -> tuple[int, int]:
-        """The last admitted sequence number and the revision that admitted it, or (-1, 0)."""
+        """The ``round`` znode's value and czxid, or (-1, 0) if it is missing."""
         try:
             node = await self._client.get(self._dir / _ROUND, timeout_s=math.inf)
         except NoNodeError:

@@ -1,9 +1,9 @@
 """Delivery counts, backoff and dead letters of a work queue.
 
-Up to two persistent znodes in ``claims`` describe a delivered item. ``<id>.attempts`` holds the
-attempt count. The count is written together with each claim, so it includes attempts that end in a
-crash. ``<id>.after<time>`` marks a backoff. The end time is in the name, so that consumers learn it
-by listing ``claims``. To update these znodes, a consumer deletes and recreates them, which needs no
+Persistent znodes in ``claims`` describe a delivered item. ``<id>.attempts`` holds the attempt
+count. The count is written together with each claim, so it includes attempts that end in a crash.
+``<id>.after<time>`` marks a backoff. The end time is in the name, so that consumers learn it by
+listing ``claims``. To update these znodes, a consumer deletes and recreates them, which needs no
 WRITE permission.
 
 Clients of release 0.2.0 mistake these znodes for claims of items that do not exist, and leave them
@@ -92,7 +92,7 @@ class Deliveries:
     async def next_of(self, item: str, claims: Claims) -> Delivery | None:
         """Plan the item's next delivery.
 
-        An item without attempts left becomes a dead letter, and None is returned. Raises
+        An item without attempts left becomes a dead letter, and None is returned. May raise
         NoNodeError or CompareError if another consumer was faster.
         """
         queue, records = self.queue, claims.records.get(item, [])
@@ -169,7 +169,8 @@ class Deliveries:
 
 
 class Delivery:
-    """One delivery of an item. ``clearing`` deletes its old attempt and backoff znodes."""
+    """One delivery of an item. The operations in ``clearing`` delete the item's old attempt and
+    backoff znodes."""
 
     def __init__(
         self,
@@ -189,7 +190,7 @@ class Delivery:
         """The operations to add to the transaction that claims the item."""
 
     async def interrupt(self, claim: Created) -> None:
-        """Do not count this attempt, because the consumer may be shutting down."""
+        """Do not count this attempt yet, because the consumer may be shutting down."""
         self._deliveries.note_interrupted(self._item, self.attempt, claim.stat.mzxid)
         await self.take_back(claim)
 

@@ -61,7 +61,8 @@ class Directory:
     def timeout(
         self, verb: str, timeout_s: float | None, *, waits: bool = False, definite: bool = True
     ) -> contextlib.AbstractAsyncContextManager[None]:
-        """Limit a call's time. None means the client's default, or no limit with ``waits``."""
+        """Limit a call's time. ``timeout_s=None`` means the client's default, or no limit if
+        ``waits`` is True."""
         limit_s = None if waits and timeout_s is None else self.client.limit_s(timeout_s)
         return time_limit(f"{verb} {self.path}", limit_s, definite=definite)
 
@@ -161,7 +162,7 @@ class Directory:
 
     @contextlib.contextmanager
     def watch(self, *paths: str) -> Iterator[Callable[[], Awaitable[None]]]:
-        """Yield a function that waits until these znodes or their child lists have changed."""
+        """Yield a function that waits until one of these znodes or its child list has changed."""
         with contextlib.ExitStack() as stack:
             streams = [stack.enter_context(contextlib.closing(self.client.watch(p))) for p in paths]
 
