@@ -183,7 +183,7 @@ class Held:
 class Hold(Held):
     """Ownership of a grant, such as a lock, until it is released or lost. A loss is permanent.
 
-    The hold is lost if its znode is deleted or changed, or once the session could have expired.
+    The hold is lost if its znode is deleted or overwritten, or once the session could have expired.
     That is at most one session timeout, less a margin for clock drift, after the last acknowledged
     heartbeat was sent. A paused process may notice this too late, so protect writes with
     :meth:`guard` or have the external resource check ``token``.
@@ -279,7 +279,7 @@ class Hold(Held):
         return (self,)
 
     def adopt(self) -> None:
-        """Make the caller the owner of the work.
+        """Make the calling task or thread the owner of the work under this hold.
 
         :meta private:
         """
@@ -444,7 +444,7 @@ class Hold(Held):
             if was_held:
                 await give_back(self._client, work, f"release of {self.path}", timeout_s)
         finally:
-            # Remove a block's work last, so that closing the client waits for the release.
+            # Unregister the work last, so that closing the client waits for a block's release.
             self._client.work.remove(self.work)
 
     def _release_abandoned(self) -> None:
@@ -509,7 +509,7 @@ class Hold(Held):
             # may now be another client's.
             return
         if operations == (Delete(self._contender, -1),):
-            # If the path was deleted and created again, the name may be another client's by now.
+            # If the lock's path was recreated, another client's contender may have this name now.
             operations = (Compare(self._contender, "czxid", "<", self.token + 1), *operations)
         txn = self._client.returning()
         for operation in operations:

@@ -29,7 +29,7 @@ class Holder(NamedTuple):
     """The current owner of a lock or leadership."""
 
     data: bytes
-    """The ``data`` of the holder's lock, or the leader's encoded identity."""
+    """The ``data`` that the holder gave to its Lock, or the leader's encoded identity."""
     token: int
     """The fencing token of the grant."""
     session_id: int
@@ -188,8 +188,8 @@ class Lock(BaseLock[Hold]):
     ) -> None:
         """``acl`` applies to every znode that the lock creates.
 
-        By default the ephemeral znodes inherit the ACL of ``path``. A missing ``path`` is created
-        with the client's ``default_acl``, or else with the ACL of its nearest existing ancestor.
+        By default the ephemeral znodes inherit the ACL of ``path``. A missing ``path`` gets the
+        client's ``default_acl``, or else an ACL derived from that of its nearest existing ancestor.
         """
         super().__init__(client, path)
         self._data = data
