@@ -1,4 +1,4 @@
-"""Runs the steps of ``coord.model.recipe_steps`` on a client: waiting, session loss, cleanup."""
+"""Adds waiting, recovery from session loss, and cleanup to ``coord.model.recipe_steps``."""
 
 from __future__ import annotations
 
@@ -227,8 +227,8 @@ class QueueEntry:
 
     async def _join(self, *, take_if_free: bool, prefix: str = CONTENDER) -> Contender:
         if self._client.state is not ConnectionState.CONNECTED:
-            # ``_claim`` sends a read, so it waits for a connection. The caller's timeout can cancel
-            # that wait, but not the shielded ``_creating`` task, which would still join the queue.
+            # Wait for a connection here (``_claim`` sends a read), where a timeout can cancel the
+            # wait. The shielded ``_creating`` task would join the queue even after a timeout.
             await self._claim()
         self._accepts_grant &= self._client.cluster_grants_locks
         work = self._steps.enqueue(

@@ -1,4 +1,4 @@
-"""A cron expression or an interval. Times are seconds since the epoch."""
+"""A job's schedule: a cron expression or an interval. Times are seconds since the epoch."""
 
 from __future__ import annotations
 

@@ -132,7 +132,7 @@ async def _replacement(
     record, surplus = directory / "history", list(stored.pages)
     if not surplus and (new_pages or history.keep != stored.history.keep):
         surplus = await _list_pages(directory.client, directory.path)
-        # A history without a schedule has been reset, so it keeps no pages.
+        # A history without a schedule is new or was reset, so it keeps no pages.
         if stored.history.schedule:
             room = math.ceil(((history.keep or 0) - len(history.runs)) / PAGE_ENTRIES) - new_pages
             surplus = surplus[: max(len(surplus) - room, 0)]
