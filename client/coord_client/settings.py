@@ -9,12 +9,13 @@ from coord_client._network.liveness import PROBE_MS
 
 
 class SessionSettings(NamedTuple):
-    """A session's settings. ``timeout_ms`` 0 means no session, for admin calls and stale reads."""
+    """Session settings. ``timeout_ms`` 0 means no session, for admin calls and stale reads."""
 
     timeout_ms: int = SESSION_TIMEOUT_MS
     client_name: str = ""
     attach_ms: int = 1_500
-    """The time limit for host surveys and handshakes. A busy server's handshake may take longer."""
+    """How long a server may take to report its cluster or answer a handshake. Busy servers may get
+    longer."""
     probe_ms: int = PROBE_MS
     """How long a server that owes a prompt reply may be silent before it is probed."""
     drift_ppm: int = 1_000

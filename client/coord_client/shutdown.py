@@ -123,8 +123,8 @@ def exit_on_sigterm(*, status: int = 0) -> None:
     """Make SIGTERM raise ``SystemExit(status)`` in the main thread of a blocking program.
 
     Its ``with`` blocks then release their locks and close the client. Work on other threads sees
-    ``is_held`` turn False, and keeps its hold until it has ended. Pass 143 if an interrupted run
-    should count as failed. Another SIGTERM, a second or more later, kills the process. Forked
+    ``is_held`` turn False, but its locks are not released while it runs. Pass 143 if an interrupted
+    run should count as failed. Another SIGTERM, a second or more later, kills the process. Forked
     children do not inherit the handler.
 
     Raises MisuseError outside the main thread and in a running event loop.

@@ -19,10 +19,10 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 def refused(advice: str) -> property:
-    """Return a property that replaces ``__enter__`` or ``__aenter__`` and fails with ``advice``.
+    """Return a property that replaces a method like ``__enter__`` and fails with ``advice``.
 
-    The error is an AttributeError, so ``hasattr`` still reports the method as missing. Python 3.14
-    and later check for the exit method first, and give their own advice instead.
+    The error is an AttributeError, so ``hasattr`` reports the method as missing. From Python
+    3.14, ``with`` reports a missing exit method first, hiding ``advice``.
     """
 
     def refuse(self: object) -> NoReturn:
@@ -95,7 +95,8 @@ def not_enterable(advice: str) -> Callable[[F], F]:
 def enterable(
     method: Callable[P, Coroutine[Any, Any, T_co]], advice: str = ""
 ) -> Callable[P, _Enterable[T_co]]:
-    """Let ``async with method()`` stand for ``async with await method()``.
+    """Let ``async with method()`` stand for ``async with await method()``, or fail with ``advice``
+    if given.
 
     The wrapper still counts as a coroutine function, because mocks and frameworks check that.
     """

@@ -38,33 +38,33 @@ class Deleter(Protocol):
     """The operations of Client that a recursive delete needs."""
 
     async def children(self, path: str, *, timeout_s: float | None) -> list[str]:
-        """See Client.children."""
+        """List child names."""
 
     async def delete(self, path: str, *, version: int = ..., timeout_s: float | None) -> None:
-        """See Client.delete."""
+        """Delete a znode."""
 
 
 class Tree(Deleter, Protocol):
     """The operations of Client that this module builds on."""
 
     async def get(self, path: str, *, level: ReadLevel, timeout_s: float | None) -> Node:
-        """See Client.get."""
+        """Read a znode."""
 
     async def exists(self, path: str, *, level: ReadLevel, timeout_s: float | None) -> Stat | None:
-        """See Client.exists."""
+        """Read a znode's Stat."""
 
     async def children(
         self, path: str, *, level: ReadLevel = ..., timeout_s: float | None
     ) -> list[str]:
-        """See Client.children."""
+        """List child names."""
 
     async def create(
         self, path: str, data: bytes, *, make_parents: bool, timeout_s: float | None
     ) -> Created:
-        """See Client.create."""
+        """Create a znode."""
 
     async def set(self, path: str, data: bytes, *, timeout_s: float | None) -> Stat:
-        """See Client.set."""
+        """Replace a znode's data."""
 
 
 async def all_names(
@@ -84,7 +84,7 @@ async def all_names(
 
 
 async def create_above(create: Callable[[str], Awaitable[object]], path: str) -> None:
-    """Create the missing ancestors of ``path``, which includes the chroot."""
+    """Create the missing ancestors of ``path``. ``path`` must include the chroot."""
     missing: list[str] = []
     while (path := parent_of(path)) != ROOT:
         try:
@@ -122,7 +122,7 @@ async def delete_with_all_below(
     client: Deleter, path: str, version: int, timeout_s: float | None
 ) -> None:
     """Delete the subtree at ``path``, retrying if children are added concurrently."""
-    # Recursion would overflow on a deep tree. The stack holds (path, times it was listed).
+    # Recursion would overflow on deep trees. The stack holds (path, times it was listed).
     stack = [(path, 0)]
     while stack:
         current, listings = stack.pop()
@@ -212,7 +212,7 @@ async def _look(client: Tree, path: str, *, values: bool) -> ListedNode | None:
             stat = await client.exists(path, level=ReadLevel.SESSION, timeout_s=math.inf)
             return None if stat is None else ListedNode(path, None, stat)
         node = await client.get(path, level=ReadLevel.SESSION, timeout_s=math.inf)
-    except (NoNodeError, NoAuthError):  # An unpaged listing also omits unreadable znodes.
+    except (NoNodeError, NoAuthError):  # Omit unreadable znodes, as watch listings do.
         return None
     return ListedNode(path, node.data, node.stat)
 
