@@ -77,7 +77,7 @@ def deprecate_positional(method: F) -> F:
 
 
 # --- the wrong kind of function -------------------------------------------------------------------
-# The result of ``work`` is checked, because a lambda or a decorator can return anything.
+# Check what ``work`` returns, because a lambda or a decorator can hide whether it is async.
 
 
 async def await_work(work: Callable[[H], Awaitable[object]], hold: H) -> None:
@@ -91,8 +91,8 @@ async def await_work(work: Callable[[H], Awaitable[object]], hold: H) -> None:
     try:
         await result
     except (asyncio.CancelledError, TimeoutError) as error:
-        # The traceback shows which threads the work was awaiting. Record them here, because the
-        # error may not reach the recipe's task.
+        # The traceback shows which AnyIO threads the work was awaiting. Record them here, because
+        # the error may not reach the recipe's task.
         hold.work.note_error(error)
         raise
 

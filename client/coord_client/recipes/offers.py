@@ -19,7 +19,7 @@ OFFERS_OVER_S: Final = _OFFER_S[-1] + 60
 
 
 class Offers:
-    """The partitions that a member omits from its published list because their work fails."""
+    """The failing partitions that a member temporarily stops listing as ones it can take."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self.is_enabled = True
@@ -35,7 +35,7 @@ class Offers:
         return self._timers.keys()
 
     def count_failure(self, name: str) -> int:
-        """Record a failure. Return for how many seconds the partition is now offered, or 0."""
+        """Handle failed work. Return for how many seconds the partition is now offered, or 0."""
         failures = self._failures.get(name, 0)
         if failures < _RETRIES:
             self._failures[name] = failures + 1

@@ -57,7 +57,7 @@ _OUTAGE: Final = (ConnectionLostError, OperationTimeoutError, OverloadedError)
 
 
 def checked_names(partitions: object) -> frozenset[str]:
-    """Return the names of the partitions. Raises BadArgumentsError."""
+    """Return the partition names as a set, or raise BadArgumentsError."""
     if isinstance(partitions, str) or not isinstance(partitions, Iterable):
         raise BadArgumentsError("partitions must be a list of names")
     names = list(partitions)
@@ -205,13 +205,13 @@ class Partitioner:
         """Like :meth:`run`, but continue until cancelled or the client closes.
 
         If ``work`` returns or raises, its partition is released and started again after a pause,
-        while other partitions go on. An exception is logged, and while ``work`` keeps failing the
-        pause grows to 30 seconds. Only errors that rule out taking part are raised, such as
-        NoAuthError and ForeignPathError.
+        while other partitions go on. While ``work`` keeps failing, the failures are logged and the
+        pause grows to 30 seconds. Permanent errors of the partitioner itself, such as NoAuthError
+        and ForeignPathError, are raised.
 
         After three failures in a row, not counting outages, the partition is left to the other
-        members that list it, for a time that grows from one minute to eight. An ``acl`` must grant
-        WRITE for that.
+        members that list it, for a time that grows from one minute to eight. The partitioner's
+        ``acl``, if given, must grant WRITE for that.
         """
         await self._run(work, is_forever=True)
 
@@ -300,7 +300,7 @@ class Partitioner:
                     await self._stop_offering(member, cause)
                     continue
                 if isinstance(cause, NoAuthError | TooLargeError):
-                    # A member that stayed with an outdated list could leave partitions unowned.
+                    # Staying in the group with an outdated list could leave partitions unowned.
                     raise cause from None
                 published, failures = None, failures + 1  # The write may have been applied.
                 if failures == 1 and not self._is_closed():
@@ -336,7 +336,8 @@ class Partitioner:
             try:
                 before, members = members, await view.wait_changed(limit_s)
             except OperationTimeoutError:
-                lists = {}  # Without earlier lists, _set_share empties _kept.
+                # Stop waiting for offers to end: without earlier lists, _set_share empties _kept.
+                lists = {}
                 continue
             # Wait briefly for the members' lists to agree. The lists change one by one, and
             # rebalancing after each change would move partitions back and forth.
