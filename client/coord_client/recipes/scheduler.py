@@ -29,7 +29,7 @@ from coord_client.recipes.scheduling.store import directory_of, read_history
 from coord_client.recipes.sequence import first_of
 
 _DETAIL_BYTES: Final = 200
-"""The size limit of a failure's description. The history must fit in a znode if every run fails."""
+"""The size limit of a failure's description. Even a history full of them must fit in a znode."""
 
 Work = Callable[[ScheduledRun], Awaitable[object]]
 
@@ -89,7 +89,7 @@ class Scheduler:
         keep: int = 50,
         acl: Iterable[Acl] | None = None,
     ) -> None:
-        """Give either ``cron`` or ``every_s``. Raises BadArgumentsError or ConfigError."""
+        """Give either ``cron`` or ``every_s``. An invalid schedule raises BadArgumentsError."""
         self._dir = directory_of(client, path, acl)
         if path == "/":
             raise BadArgumentsError("path must not be /: use a znode such as /cron/report")
@@ -123,7 +123,7 @@ class Scheduler:
         return repr_of(self, self._dir.path)
 
     async def run_forever(self, work: Work) -> None:
-        """Call ``work(run)`` for each run that this process gets, until cancelled or closed.
+        """Call ``work(run)`` for each run this process gets, until cancelled or the client closes.
 
         ``work`` is cancelled if its hold is lost. Its exceptions are normally logged and recorded,
         and the schedule goes on. A run is never retried. Only errors that rule out scheduling are
@@ -142,8 +142,8 @@ class Scheduler:
         """Have one of the job's processes start a run, and return the run's history entry.
 
         The caller need not be one of those processes. The request waits for an active run to end,
-        unless overlap is allowed. If no run starts in time, the call tries to withdraw the request,
-        and OperationTimeoutError says why. Raises NoNodeError if no process has ever run the job.
+        unless overlap is allowed. If no run starts in time, the call tries to withdraw the request
+        and raises OperationTimeoutError, or NoNodeError if there is no job at the path.
 
         The next run that starts satisfies the request, so concurrent calls can share a run. An
         unscheduled run records its start time as its due time. At most one starts per second.

@@ -1,4 +1,4 @@
-"""Makes a host whose runs fail wait before it claims a run, so that other hosts go first.
+"""Delays the claims of a host whose runs fail, so that other hosts go first.
 
 After a failure a host still claims runs, because it may be the only host.
 """
@@ -21,13 +21,14 @@ class Backoff:
 
     def __init__(self) -> None:
         self._age: float | None = None
-        """How many runs have started since this host's last failure, or None if the host is not
-        backing off. For an inherited failure (see ``observe``), the count starts at 0.5."""
+        """How many runs have started since this host's last unsuccessful run, or None if the host
+        is not backing off. For an inherited failure (see ``observe``), the count starts at 0.5."""
         self._counted = 0
         """The due time of the last run that ``_age`` accounts for."""
         self._inherited: float | None = None
         """The due time of the last run that started before this host did. NaN if there was none, if
-        its failure has been counted, or if this host has a result of its own."""
+        its failure has been counted, or if this host has a result of its own. None until the
+        history is first observed."""
         self._hung = 0
         self._first_hung_at = self._last_hung_at = 0.0
 
@@ -55,8 +56,8 @@ class Backoff:
     def share(self) -> float:
         """The fraction of a time window that this host waits before it claims a run.
 
-        The share is normally 0. After a failure, the share shrinks toward 1/3 with each run of
-        another host. If all hosts have failed, they thus take turns, and a recovered host gets a
+        The share is normally 0. A failure raises it, and it then shrinks toward 1/3 with each run
+        of another host. If all hosts have failed, they thus take turns, and a recovered host gets a
         run.
         """
         return 0 if self._age is None else (1 + 1 / (1 + self._age)) / 3
@@ -78,5 +79,5 @@ class Backoff:
 
 
 def window_s(interval_s: float, max_delay_s: float) -> float:
-    """The time of which a failing host waits a fraction. It is shorter than the run interval."""
+    """The backoff window, shorter than the run interval. A failing host waits a fraction of it."""
     return min(interval_s * 0.75, max_delay_s / 2, WINDOW_MAX_S)

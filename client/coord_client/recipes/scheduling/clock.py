@@ -13,8 +13,8 @@ SKEW_S: Final = 5.0
 _TRUST_S: Final = 60.0
 """How long a successful clock check is reused. Each check costs a write to the cluster."""
 _ERROR_S: Final = 0.25
-"""The error that prevents reuse of a clock check: the check took this long, or the local clock has
-since jumped this far. Either could hide a clock that is ahead, so runs would be claimed early."""
+"""A clock check is not reused if it took this long, or if the local clock has since jumped this
+far. Either could hide a clock that is ahead, so runs would be claimed early."""
 
 
 class CheckedClock:
@@ -47,7 +47,7 @@ class CheckedClock:
         return self._directory.client.clock_ms() / 1_000
 
     async def now(self) -> float:
-        """Return the capped local time."""
+        """Return the local time, capped at SKEW_S ahead of the cluster's."""
         before, began = self.local(), self.monotonic()
         if began < self._trusted_until and abs(before - began - self._offset_s) < _ERROR_S:
             return before
