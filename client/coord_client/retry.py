@@ -23,7 +23,7 @@ def backoff_ms(attempt: int, spread: float) -> int:
 
 
 def failed_term_pause_ms(failures: int, spread: float) -> int:
-    """Return the pause of an election or partitioner after ``failures`` consecutive failures."""
+    """Return how long an election or partitioner recipe waits after consecutive ``failures``."""
     return _doubled_ms(failures, spread, 500, 30_000)
 
 

@@ -71,8 +71,8 @@ from coord_client.settings import SessionSettings
 OUTPUT_BYTES: Final = 1 << 20
 """A soft limit per ``take_output``, so that encoded requests do not pile up at a slow socket."""
 REFUSALS_BEFORE_MOVING: Final = 4
-"""The client switches hosts after this many consecutive retry pauses, unless the latest refusal is
-OverloadedError."""
+"""The client switches hosts after this many consecutive refusals, unless the latest is
+OverloadedError. Refusals during a retry pause do not count."""
 BUSY_ATTACH_MS_MAX: Final = 8_000
 """The upper bound on a handshake's time limit when it is extended for a busy server."""
 ENDED_IDS_KEPT: Final = 64
@@ -93,8 +93,8 @@ class ConnectionState(Enum):
     EXPIRED = "expired"
     """The session and its ephemeral znodes are lost. The client opens a new session."""
     CLOSED = "closed"
-    """The client is closed or failed to start. A blocking client also reports this once a shutdown
-    refuses its requests."""
+    """The client is closed or failed to start. A blocking client also reports this during
+    shutdown, once it refuses requests."""
 
 
 class _Phase(Enum):
@@ -148,7 +148,8 @@ class Session:
         self.cluster = ""
         """The id of the cluster that servers must belong to, or "" for any."""
         self.epoch = 0
-        """Counts replacements of the cluster. Revisions of different epochs are unrelated."""
+        """Counts detected restores and recreations of the cluster. Revisions of different epochs
+        are unrelated."""
         self.epoch_reason = ""
         self._identify_xid = 0
         """The xid of the IDENTIFY request until the server confirms ``cluster``; otherwise 0."""
@@ -192,7 +193,7 @@ class Session:
 
     @property
     def attach_ms(self) -> int:
-        """See ``SessionSettings.attach_ms``."""
+        """The initial time limit for a host survey or handshake."""
         return self._settings.attach_ms
 
     @property
@@ -207,7 +208,7 @@ class Session:
 
     @property
     def hold_until_ms(self) -> int:
-        """The time until which this session's locks are safe, or 0 if they may be lost.
+        """The time until which this session's locks are safe. It can be 0.
 
         It is the send time of the last confirmed heartbeat + timeout × (1 − drift bound). With
         ``takeover_ms``, the time can move earlier when the connection closes. Compare it with the
@@ -222,7 +223,7 @@ class Session:
 
     @property
     def is_takeover_ignored(self) -> bool:
-        """Whether the client wants a takeover time, but the server has not announced support."""
+        """Whether the client wants a takeover period, but the server has not announced support."""
         return bool(self.wanted_takeover_ms) and not self.info.get("takeover")
 
     def let_go(self) -> None:
@@ -276,7 +277,7 @@ class Session:
         if self.state is ConnectionState.CLOSED:
             raise errors.MisuseError("the client is closed")
         if bounded and len(self._queue) >= self._settings.waiting_max:
-            self._deadline_ms = 0  # Make the next tick free the slots of abandoned operations.
+            self._deadline_ms = 0  # Make the next tick remove abandoned operations.
             raise errors.OverloadedError(
                 f"the client's queue is full ({len(self._queue)} operations); retry later"
             )
@@ -356,7 +357,7 @@ class Session:
     # --- connection events ---------------------------------------------------------------------
 
     def opened(self, now_ms: int) -> None:
-        """Start the handshake on a new connection."""
+        """Queue the first requests of a new connection."""
         assert self._phase is _Phase.DISCONNECTED, "one connection at a time"
         self._codec = ClientCodec()
         self._urgent = [OPENING]
@@ -394,8 +395,8 @@ class Session:
             self.takeover_ms = 0
 
     def lost(self, why: str) -> None:
-        """Requeue pending requests after a disconnect. The next attach shows which writes were
-        applied. Requests of kind ONCE fail."""
+        """Requeue in-flight requests after a disconnect, but fail those of kind ONCE. The next
+        attach shows which writes were applied."""
         if self._phase is _Phase.DISCONNECTED:
             return
         self._phase = _Phase.DISCONNECTED
