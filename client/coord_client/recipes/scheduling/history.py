@@ -126,7 +126,7 @@ class History:
         keep = self.keep or next((page.keep for page in reversed(pages) if page.keep), 0)
         if not pages or keep <= len(self.runs):
             return self
-        # Archived entries due after ``last`` belong to an earlier history that was deleted.
+        # Skip entries due after ``last``, such as those left by a history that was deleted.
         old = [run for page in pages for run in page.runs if run.scheduled <= self.last]
         due = attrgetter("scheduled")
         old = sorted(old, key=due)[len(self.runs) - keep :]

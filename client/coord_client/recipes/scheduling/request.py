@@ -73,7 +73,7 @@ class _Request:
         self._creating: asyncio.Task[None] | None = None
         self._czxid = 0
         self.is_undeletable = False
-        """The withdrawal was refused: an ACL can allow creating znodes but not deleting them."""
+        """Whether an ACL refused the withdrawal. An ACL can allow CREATE without DELETE."""
 
     async def read(self) -> JobState:
         try:
@@ -97,7 +97,7 @@ class _Request:
                     await outcome_of(self._creating)
                 else:
                     await wait()
-        if state.is_requested:  # A host that did not see the request has not deleted it.
+        if state.is_requested:  # The host may have claimed the run without seeing the request.
             await self.withdraw()
         return run
 

@@ -97,7 +97,7 @@ class JobSettings:
     stop_detail: str
     """The ``detail`` recorded for a run that a stopping runner cancels."""
     grace_s: float = 0.0
-    """How long ``execute`` itself lets cancelled work continue."""
+    """Extra time for timed-out work to stop, such as the delay between SIGTERM and SIGKILL."""
 
 
 class Runner:
@@ -387,8 +387,8 @@ class Runner:
         return rewound
 
     async def _remove_abandoned(self, active: frozenset[int]) -> bool:
-        """Delete one leftover run znode, for example from a claim with an unknown outcome. Return
-        whether there was one. Without ``allow_overlap``, such a znode would block later runs."""
+        """Delete a leftover run znode of this session, e.g. from a claim with an unknown outcome.
+        Return whether there was one. Without ``allow_overlap``, it would block later runs."""
         for path in sorted({self._directory / f"run-{due}" for due in active} - self._claims):
             stat = await self._client.exists(path)
             if stat is not None and stat.ephemeral_owner == self._client.session_id:
@@ -532,7 +532,7 @@ class Runner:
         finally:
             # Abandoned work delays the release of the znode, so keep its path until then.
             hold.work.after(lambda: self._claims.discard(hold.path))
-            self._woken.set()  # The result changes how long this host waits.
+            self._woken.set()  # The result can change the delay before the next claim.
 
     def _report_run(self, run: RunRecord) -> None:
         path, is_good = self._directory.path, run.status in {"running", "succeeded"}
