@@ -13,8 +13,7 @@ from urllib.parse import quote
 from coord.model.errors import GuardError, TransactionError
 
 _OLD_HEADER: Final = b"# COPY[:PID] begin|end|attempt|effect NAME"
-"""The header of a jepsen-lite 0.5.0 report file. That version aborts on any event that this header
-does not name."""
+"""How a jepsen-lite 0.5.0 report file begins. That version aborts on any event not named here."""
 
 
 class Effect:
@@ -58,7 +57,7 @@ class ExclusiveWork:
 
         The write counts as refused if the block calls :meth:`Effect.refused`, or raises a
         TransactionError for a failed guard. After any other exception its outcome is unknown.
-        Otherwise it counts as accepted. If blocks of one object overlap, only the first has its
+        Otherwise it counts as accepted. If two blocks of one object overlap, at most one has its
         outcome reported.
         """
         write = Effect()

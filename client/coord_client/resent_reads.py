@@ -40,7 +40,7 @@ Asking = Generator[rq.Admin, Reply, T]
 _CHANGES_LISTED: Final = 8
 """How many of a znode's latest changes the client asks the history for."""
 _CHILD_REVISIONS_MAX: Final = 100
-"""The most revisions that are searched only to correct a stat's child counts."""
+"""The most revisions to search when only a stat's child counts need correcting."""
 
 
 class LaterWrite:
@@ -73,7 +73,7 @@ class ResentRead:
         """Process the reply to ``request``, and return the read's result.
 
         None means that the new ``request`` must be sent. Raises ConnectionLostError if the history
-        cannot answer and the reply reflects a later write's change to the znode.
+        cannot answer and the read's reply reflects a later write's change to the znode.
         """
         try:
             if self._repair is None:
@@ -98,7 +98,7 @@ class ResentRead:
         return None
 
     def _repaired(self, present: Reply) -> Asking[Reply]:
-        """Return the reply that the read would have got before the later writes."""
+        """Try to rebuild the reply that the read would have got before the later writes."""
         revisions = [result.revision for _, result in self._overtaking()]
         if not revisions or present.code not in (OK, NoNodeError.code, NoAuthError.code):
             return present
@@ -128,7 +128,7 @@ class ResentRead:
         """Return the znode's state at ``revision``, and the revision at which it was actually read.
         The znode did not change between the two revisions, but its child counts may have."""
         path, until = self._read.path, self._present.revision
-        # ``mzxid`` ignores ACL changes, so it suffices only if the ACL has never changed.
+        # An ACL change does not update ``mzxid``, so check ``aversion`` too.
         if present is not None and present[1].mzxid <= revision and not present[1].aversion:
             return present, until
         reply = yield rq.Admin(rq.HISTORY, {"path": path, "limit": _CHANGES_LISTED})

@@ -90,7 +90,7 @@ class Job(Hold):
 
     A shutdown normally returns the item at once and does not count as an attempt.
 
-    The item is also returned at once if the block ends after ``is_held`` or ``wait_lost`` has
+    The item is returned without a backoff if the block ends after ``is_held`` or ``wait_lost`` has
     reported a request to stop. That attempt is not counted unless this consumer gets the item
     again. If such a block ends without an exception, GuardError is raised.
 
@@ -147,9 +147,9 @@ class Job(Hold):
                 raise
 
     async def retry(self, delay_s: float = 0.0, *, timeout_s: float | None = None) -> str:
-        """Atomically replace the item with a new one, and return its id. Raises as ``ack`` does.
+        """Atomically replace the item with a new one, and return its id.
 
-        The new item starts again at its first attempt.
+        The new item starts again at its first attempt. Raises GuardError if the job was lost.
 
         :param delay_s: How many seconds pass, by the cluster's clock, before the item can be
             delivered.
@@ -174,13 +174,14 @@ class Job(Hold):
         try:
             if not self.is_valid:
                 raise GuardError(lost)
-            # Do not warn of a lost hold if a watch reports the removal before its reply arrives.
+            # Do not warn of a lost hold if a watch reports the removal before the reply arrives.
             self.log_as("")
             item = self._queue / f"items/{self.id}"
             async with self._queue.timeout(f"{verb} a job of", timeout_s, definite=False):
                 yield self.guard(), rq.Delete(item, -1), rq.Delete(self.path, -1)
             self._is_removed = True
-            self.work.let_go()  # The item is gone, so abandoned work needs no hold.
+            # The item is gone, so the release need not wait for work that outlasts the block.
+            self.work.let_go()
         except SessionExpiredError as error:
             if error.definite:
                 raise GuardError(lost) from None
@@ -340,8 +341,8 @@ class WorkQueue:
     async def get(self, timeout_s: float | None = None) -> Job:
         """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
 
-        With ``timeout_s=0``, a connected client takes an available item, unless one of its caches
-        is still loading.
+        With ``timeout_s=0``, a connected client takes an available item, unless it is still loading
+        a cache, configuration or group view.
         """
         is_try = timeout_s == 0 and self._client.state is ConnectionState.CONNECTED
         with naming_copies(f"get from {self._dir.path}", is_brief=is_try):
@@ -368,7 +369,7 @@ class WorkQueue:
         return found
 
     async def size(self, timeout_s: float | None = None) -> int:
-        """Count the unacknowledged items, including delayed and claimed ones."""
+        """Count the queued items, including delayed and claimed ones."""
         async with self._dir.timeout("size of", timeout_s):
             return await self._dir.run(self._size)
 
@@ -397,7 +398,7 @@ class WorkQueue:
             return item
 
     async def discard(self, letter: DeadLetter, *, timeout_s: float | None = None) -> None:
-        """Delete a dead letter. Raises NoNodeError as :meth:`requeue` does.
+        """Delete a dead letter. Raises NoNodeError if it is already gone.
 
         :param letter: An item that :meth:`dead_letters` returned.
         :param timeout_s: The time limit in seconds. None means the client's default.
