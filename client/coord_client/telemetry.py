@@ -93,7 +93,7 @@ class _Census:
             os.register_at_fork(after_in_child=self.members.clear)
 
     def observe(self, _options: object) -> Iterator[Any]:
-        """Yield a count for each state or path seen so far. Runs on the metric reader's thread."""
+        """Yield the counts, including zeros for values reported earlier. May run on any thread."""
         from opentelemetry.metrics import Observation  # noqa: PLC0415
 
         counts = Counter(self.members.copy().values())
@@ -307,7 +307,7 @@ class Telemetry:
             in_application(partial(instruments.changes.add, 1, {"coord.state": state}))
 
     def _look_for_instruments(self) -> None:
-        """Poll until OpenTelemetry is imported, so that idle clients are reported too."""
+        """Poll until OpenTelemetry is imported, then create the metrics, even for idle clients."""
         if _instruments() is None:
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(_LOOK_AGAIN_S, self._look_for_instruments)

@@ -34,16 +34,16 @@ class Writer(Tree, Protocol):
     """The Client methods that this module uses."""
 
     def transaction(self) -> Transaction:
-        """See Client.transaction."""
+        """Start building a transaction."""
 
     async def back_off(self, attempt: int) -> None:
-        """See Client.back_off."""
+        """Sleep before a retry."""
 
 
 async def compare_and_set(
     client: Writer, path: str, fn: Modify, default: bytes | None, limit_s: float | None
 ) -> Node:
-    """See Client.update."""
+    """Replace a znode's data with ``fn(data)`` atomically, retrying after conflicts."""
     given: object = fn
     if not callable(given):
         raise MisuseError("update needs a function of the old data; to write a value, use put")
