@@ -348,7 +348,7 @@ class Monitor:
 
     @property
     def failure(self) -> str:
-        """The most recent failure, or an empty string. :meth:`restart` normally clears it."""
+        """Why the check last failed, or "" if no failure is recorded. A pass does not clear it."""
         return self._health.failure
 
     def replace(self, check: Check | None) -> None:

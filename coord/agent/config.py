@@ -62,7 +62,7 @@ class Document:
 
 
 def _as_written(number: str) -> str | float:
-    """Keep a decimal as text, so that the version 1.10 does not become the argument 1.1."""
+    """Keep a plain decimal as text, so that a version such as 1.10 does not become 1.1."""
     return number if re.fullmatch(r"-?[0-9]+\.[0-9]+", number) else float(number)
 
 

@@ -23,8 +23,8 @@ from coord_client.recipes.scheduling.schedule import Schedule
 from coord_client.recipes.scheduling.store import directory_of
 
 GRACE_MAX_S: Final = 5.0
-"""The longest time between SIGTERM and SIGKILL, unless runs may overlap. ``run_job`` allows at
-most half the session timeout, because the command must end before its lock can expire."""
+"""The longest allowed time between SIGTERM and SIGKILL, unless runs may overlap. It is half the
+10 s session timeout, because the command must end before its lock can expire."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def _job(settings: CronSettings) -> JobSettings:
         max_delay_s=settings.max_delay_s,
         max_runtime_s=settings.max_runtime_s,
         keep=settings.keep,
-        drain_s=0,  # When the task stops, do not wait for a command to finish.
+        drain_s=0,  # When the task stops, cancel active runs instead of letting them finish.
         stop_detail="coord was stopped or reloaded",
         grace_s=settings.grace_s,
     )
