@@ -70,7 +70,7 @@ class WatchBatch(NamedTuple):
     changes: tuple[WatchChange, ...]
     """The changes, in the order in which they were applied."""
     listing: tuple[ListedNode, ...] | None
-    """The complete state, or None if the batch holds changes."""
+    """The watched znodes, or None if the batch holds changes."""
 
 
 class Listing(NamedTuple):
@@ -81,7 +81,7 @@ class Listing(NamedTuple):
     """
 
     revision: int
-    """The revision after which the stream's changes begin."""
+    """The revision after which the accompanying watch stream begins."""
     nodes: tuple[ListedNode, ...]
     """The listed znodes, normally starting with the requested one."""
 
@@ -118,4 +118,4 @@ class LogRun(NamedTuple):
     kind: int
     """The Raft entry type, as an integer."""
     payloads: tuple[bytes, ...]
-    """The encoded content of each entry."""
+    """The encoded content of each entry, with account records removed."""

@@ -76,7 +76,7 @@ class WatchTable:
             raise
 
     def discard(self, subscription: Subscription) -> None:
-        """End a stream, on the server too."""
+        """Forget a stream, and remove the server's watch."""
         self._all.pop(subscription, None)
         if subscription.watch_id:
             self._unwatch(subscription.watch_id)
@@ -136,7 +136,7 @@ class WatchTable:
                 self.ask(subscription, first=True)
 
     def close(self, error: CoordError) -> None:
-        """End every stream with ``error``, because the client is closing."""
+        """Fail every stream with ``error``."""
         for subscription in tuple(self._all):
             subscription.fail(error)
         self._all.clear()
@@ -178,8 +178,8 @@ class Subscription:
         self._wants_listing = listing
         self._resume: tuple[Any, int] | None = None
         self._beginning: tuple[Any, int] | None = None
-        """``WatchTable.position()`` when the stream started or last started over. Recording it
-        waits until the history id is known."""
+        """The history id and highest revision seen when the stream started or started over. It is
+        None until the history id is known."""
         self._listed: list[ListedNode] = []
         self._listing_xid = 0
         self._parts: list[WatchChange] = []
@@ -284,7 +284,7 @@ class Subscription:
             self._resume, self._wants_listing, self._held_back = None, False, []
             self._table.ask(self)
         elif isinstance(error, NoNodeError) and self._resume is not None:
-            # The znode is missing, so deliver an empty listing and watch from there.
+            # Deliver an empty listing, and watch from the highest revision seen.
             self._resume, self._wants_listing = self._table.position(), False
             self._deliver(WatchBatch(self._resume[1], (), ()))
             self._table.ask(self)
@@ -355,7 +355,7 @@ class Subscription:
 
     @property
     def is_listening(self) -> bool:
-        """Whether the latest connection has the watch, and no listing is outstanding."""
+        """Whether the watch is registered on the latest connection, and no listing is pending."""
         return self.watch_id != 0 and self._held_back is None
 
     async def wait_established(self) -> None:
@@ -437,13 +437,13 @@ class ChangeFeed(Subscription):
 
     @property
     def is_synced(self) -> bool:
-        """Whether :meth:`sync` has succeeded under the current ``watch_id``."""
+        """Whether :meth:`sync` has succeeded since the current watch was registered."""
         return self.watch_id == self._synced_id != 0
 
     async def sync(self, send_sync: Callable[[], Awaitable[int]]) -> bool:
         """Catch up with the cluster's revision. Return False if the watch was interrupted.
 
-        A server sends a watch's events before any reply that reflects them. So no event is missing
+        A server sends a watch's earlier events before the sync's reply. So no event is missing
         if the same watch stayed registered throughout the sync.
         """
         watch_id = self.watch_id
@@ -501,8 +501,8 @@ class WatchStream:
 
     If more than 10,000 changes or 16 MiB are unread, the stream pauses until all have been read.
 
-    The stream receives a change before the client gets any reply that reflects the change. This is
-    not guaranteed if the stream has paused, or if a listing replaces missed changes.
+    The stream receives a change before a znode read or write returns a result that reflects it.
+    This is not guaranteed if the stream has paused, or if a listing replaces missed changes.
     """
 
     def __init__(self, subscription: Subscription, limit_s: float | None = None) -> None:
@@ -561,7 +561,7 @@ class WatchStream:
 
     @property
     def is_listening(self) -> bool:
-        """Whether the latest connection has the watch, and no listing is outstanding.
+        """Whether the watch is registered on the latest connection, and no listing is pending.
 
         :meta private:
         """
