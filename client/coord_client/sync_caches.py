@@ -1,6 +1,6 @@
 """Blocking caches and LiveConfig, created through ``SyncClient``.
 
-Reads are cheap, because they do not go through the client's event loop. As an exception, reading a
+Reads are cheap, because they bypass the client's event loop. However, reading a
 LiveConfig can wait for its ``decode`` and ``convert`` functions.
 """
 
@@ -80,29 +80,29 @@ class Follower(Protocol[U_co, R_co]):
 
     @property
     def revision(self) -> int:
-        """See SyncFollower.revision."""
+        """The local copy's revision."""
 
     @property
     def is_stale(self) -> bool:
-        """See SyncFollower.is_stale."""
+        """Whether the data may be outdated."""
 
     async def __aenter__(self) -> object: ...
 
     async def close(self) -> None:
-        """See Cache.close."""
+        """Stop following changes."""
 
     def changes(self) -> AsyncIterator[U_co]:
-        """See SyncFollower.changes."""
+        """Iterate over changes."""
 
     async def wait_for(self, revision: int | None, timeout_s: float | None) -> R_co:
-        """See SyncFollower.wait_for."""
+        """Wait to reach ``revision``."""
 
     def on_change(self, callback: Callable[[U_co], object]) -> Callable[[], None]:
-        """See SyncFollower.on_change."""
+        """Register a change callback."""
 
 
 class SyncFollower(Generic[T, R]):
-    """The methods that blocking caches, views and LiveConfig share."""
+    """The base of blocking caches, views and LiveConfig."""
 
     def __init__(
         self, background: Background, client: Client, inner: Follower[T, R], what: str
@@ -186,7 +186,8 @@ class SyncFollower(Generic[T, R]):
 
     @property
     def revision(self) -> int:
-        """The revision of the contents or value; 0 until the cluster has provided any."""
+        """The revision that a cache or view reflects, or that wrote a LiveConfig's value; 0 until
+        the cluster provides data."""
         return self._inner.revision
 
     @property
@@ -211,7 +212,7 @@ class _NetUpdate(Overflow[CacheUpdate]):
 
 
 class SyncCache(SyncFollower[CacheUpdate, int], Generic[C]):
-    """A local copy of znodes at one revision, without those that the client may not read.
+    """A local copy of znodes at one revision. Loading skips those that the client may not read.
 
     Reads are thread-safe, and keep working during an outage. They raise MisuseError in a forked
     child, and before ``with`` or ``start()``.
@@ -235,7 +236,7 @@ class SyncCache(SyncFollower[CacheUpdate, int], Generic[C]):
         return self._start(self._inner.start(timeout_s, wait=wait), timeout_s, wait=wait)
 
     def snapshot(self) -> Snapshot:
-        """Return a mapping from path to znode, with its revision. The mapping never changes."""
+        """Return an immutable mapping from path to znode, with its revision."""
         return self._inner.snapshot()
 
 
@@ -289,7 +290,7 @@ class SyncLiveConfig(SyncFollower[T, T]):
         (default: 1 s) for the cluster. Loading then continues in the background.
 
         Without a fallback, a bad value raises DecodeError, and a timeout raises NoNodeError or
-        OperationTimeoutError. Either way, NoAuthError is possible.
+        OperationTimeoutError. NoAuthError is possible even with a fallback.
         """
         return self._start(self._inner.start(timeout_s), timeout_s)
 
@@ -338,8 +339,8 @@ class SyncLiveConfig(SyncFollower[T, T]):
     def on_error(self, callback: Callable[[Exception], object]) -> Callable[[], None]:
         """Call ``callback`` with errors of the znode (see :attr:`error`) and of ``file``.
 
-        If the znode is absent at startup, NoNodeError is reported only if ``value`` came from the
-        file. Callbacks run on the client's callback thread. Returns a function that unregisters
-        the callback.
+        If the znode is absent at the first load, NoNodeError is reported only if ``value`` came
+        from the file. Callbacks run on the client's callback thread. Returns a function that
+        unregisters the callback.
         """
         return self._listen(self._inner.on_error, callback)

@@ -72,7 +72,7 @@ class SyncService:
         self._background.run(update)
 
     def drain(self, timeout_s: float | None = None) -> None:
-        """Ask consumers to send no new requests. Keep serving until they have had time to react."""
+        """Ask consumers to send no new requests. The caller must keep serving until they react."""
         self._background.run(self._inner.drain(timeout_s))
 
     def undrain(self, timeout_s: float | None = None) -> None:

@@ -26,9 +26,9 @@ class SyncReadWriteLock(Advised):
     def __init__(self, background: Background, client: Client, inner: ReadWriteLock) -> None:
         self._inner = inner
         self.read: Final = SyncBaseLock(background, client, inner.read, SyncHold)
-        """The shared side."""
+        """The readers' shared lock."""
         self.write: Final = SyncBaseLock(background, client, inner.write, SyncHold)
-        """The exclusive side."""
+        """The writers' exclusive lock."""
 
     def __repr__(self) -> str:
         return repr_like(self, self._inner)
