@@ -235,9 +235,9 @@ class SyncClient:
     methods while holding a lock that a callback needs.
 
     An open client closes at exit. A normal exit first waits for non-daemon threads. After Ctrl-C,
-    work on other threads is told to stop when the client's ``with`` block or the main thread ends.
-    Put that block inside a thread pool's ``with`` block, or the pool waits for work that has not
-    been told to stop. :class:`coord_client.Client` describes the shutdown.
+    threads working under a lock or leadership are told to stop when the client's ``with`` block or
+    the main thread ends. Nest that block inside any thread pool's block, or the pool waits before
+    its threads are told. :class:`coord_client.Client` describes the shutdown.
     """
 
     def __init__(self, make: Callable[[], Client]) -> None:
@@ -277,7 +277,7 @@ class SyncClient:
             try:
                 inner = background.read(self._make)
                 background.read(partial(self._connect, background, inner))
-                # Set these before connecting, so that close() can interrupt the start.
+                # Set these first, so that a signal handler's close() can interrupt the start.
                 self._background, self._inner, self._is_open = background, inner, True
                 self._ending = Ending(background, inner, lambda: self.close())  # noqa: PLW0108
                 close_at_exit(self._ending)
@@ -306,9 +306,9 @@ class SyncClient:
     def close(self) -> None:
         """Close the session and disconnect, then wait up to 5 s for pending callbacks.
 
-        Callbacks and signal handlers may call this. Does nothing in a forked child. A lock stays
-        held if its work is still running after the lock's ``with`` block. In that case, ``close``
-        tells all work to stop, and may return before the client closes.
+        Callbacks and signal handlers may call this. Does nothing in a forked child. A lock can
+        outlast its ``with`` block if that left code running on other threads. ``close`` then tells
+        the client's lock holders to stop, and may return before the client closes.
         """
         if (background := self._background) is not None:
             if background.is_forked:
@@ -726,9 +726,10 @@ class SyncClient:
         from that file, or else from ``default``. ``require()`` accepts the default only if the
         znode is known to be absent.
 
-        Acquiring a lock or leadership waits up to 10 seconds for pending updates to be decoded. So
-        does reading the configuration, if a client operation has ended since such an update
-        arrived. After a timeout, ``is_stale`` is True until decoding has caught up.
+        To avoid outdated values, acquiring a lock or leadership waits up to 10 seconds for pending
+        updates to be decoded. Reading the configuration also waits if a client operation has ended
+        since a pending update arrived. After a timeout, ``is_stale`` is True until decoding has
+        caught up.
         """
         background, inner = self._started()
         # A child forked during the import could hang. lazy.module makes forks wait.
@@ -821,7 +822,7 @@ class SyncClient:
         """Describe an instance of service ``name``. Register it with ``with`` or ``start()``.
 
         Consumers reach it at ``address`` and ``port``, and select it by ``tags``. Some balancing
-        policies use its ``weight``. A ``backup`` is used only if no other instance is available.
+        policies use its ``weight``. A ``backup`` is used only if no regular instance is available.
         Raises BadArgumentsError.
         """
         background, inner = self._started()
@@ -967,7 +968,10 @@ class SyncClient:
 
 
 class SyncTransaction(Operations):
-    """Atomic operations. A ``with`` block commits them unless it raises or has tried a commit."""
+    """Operations that are applied together, atomically.
+
+    A ``with`` block commits them unless it raises or has tried a commit.
+    """
 
     def __init__(self, client: SyncClient) -> None:
         self._client = client
