@@ -52,7 +52,7 @@ class DnsSettings:
     root: str = SERVICES_ROOT
     retain_s: float = RETAIN_S
     state_file: Path | None = None
-    """The default is a file in the state directory, named after the cluster and ``root``."""
+    """Where the last known services are saved. None means a file in the state directory."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:

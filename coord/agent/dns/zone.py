@@ -35,7 +35,7 @@ _Endpoint = tuple[str, int]
 
 
 class Record(NamedTuple):
-    """A resource record. ``glue`` is its target's address, for the additional section."""
+    """A resource record. ``glue`` is an SRV target's address record, for the additional section."""
 
     name: Name
     data: Rdata

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 POLL_S: Final = 1.0
 RETRY_S: Final = 1.0
-"""Pause after a failure. It doubles while failures follow each other, up to ``RETRY_MAX_S``."""
+"""The initial retry delay. Consecutive failures double the delay, up to ``RETRY_MAX_S``."""
 RETRY_MAX_S: Final = 8.0
 _SLOW_STOP_S: Final = 0.5
 _UNFIT: Final = "not campaigning"
@@ -254,7 +254,7 @@ class Candidate:
             except (ConfigError, ResourceError) as error:
                 self._warn("failed", str(error))
             except CoordError:
-                pass  # The campaign reports trouble with the cluster.
+                pass  # Leave reporting cluster errors to the campaign.
             await asyncio.sleep(2 * POLL_S)
 
     async def _clear(self) -> None:

@@ -38,7 +38,7 @@ class CommandSettings:
     on_gain: str | None = None
     on_loss: str | None = None
     on_standby: str | None = None
-    """Also runs on a host that starts as a standby, because it may have been the leader before."""
+    """Runs after ``on_loss``, and when a host starts as a standby, since it may have led before."""
 
     def __post_init__(self) -> None:
         check_shell_command("--on-gain", self.on_gain)
@@ -55,13 +55,13 @@ class Commands:
         self.settings = settings
         self.variables: Mapping[str, str] = {}
         self.summary = ""
-        """Which command is running, or how the last one failed."""
+        """Status text: which command is running, or how the last one failed. Otherwise empty."""
         self._client = client
         self._path = path
         self._late = join(path, "late")
         self._report = report
         self._hold: Hold | None = None
-        """The leadership, from :meth:`gain` until :meth:`lose`."""
+        """This host's leadership. :meth:`gain` sets it and :meth:`lose` clears it."""
         self._has_role = False
         self._gains = 0
         self._gain_revision = 0
@@ -77,11 +77,11 @@ class Commands:
 
     @property
     def awaits_role(self) -> bool:
-        """Whether --on-standby is set and this host has been neither leader nor standby yet."""
+        """Whether the decision to run --on-standby at startup is still pending."""
         return not self._has_role and self.settings.on_standby is not None
 
     def start_as_standby(self) -> None:
-        """Queue ``--on-standby`` on a host that has not led since it started."""
+        """Make standby this host's initial role, and queue ``--on-standby``."""
         self._has_role = True
         self._demote({})
 

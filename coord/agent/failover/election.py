@@ -49,7 +49,7 @@ class Election:
 
     @property
     def claim(self) -> str:
-        """The election's entry in ``Task.claims``."""
+        """A key by which the agent finds tasks that use the same election path."""
         return f"path {self.path}"
 
     def can_become(self, other: Election) -> bool:
@@ -78,7 +78,7 @@ class Resource:
     ends_with_session = True
     """Whether a silent leader may be replaced without fencing once its session has ended."""
     ends_with_process = False
-    """If true, the resource ends after the agent dies, however the resource is configured."""
+    """Whether a restarted agent may assume that its old resource ended, even if ``key`` changed."""
     outlasts_hold = False
     """Whether the resource may keep running while the leadership is in doubt."""
     outlasts_outage = False
@@ -89,7 +89,7 @@ class Resource:
         return None
 
     async def clear(self) -> bool:
-        """Stop an instance that is left over on this host. Returns whether none is running."""
+        """Stop a leftover instance on this host, if supported. Return False if the stop failed."""
         return True
 
     async def serve(self, hold: Hold) -> None:
