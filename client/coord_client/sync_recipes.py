@@ -109,7 +109,7 @@ class SyncHold(SyncHeld):
     """Ownership of a grant, such as a lock, until it is released or lost. A loss is permanent.
 
     A paused process may notice a loss too late, so protect writes with :meth:`guard` or have the
-    external resource check ``token``. Any thread may use the hold. ``with hold`` releases it at the
+    external resource check ``token``. Threads can share the hold. ``with hold`` releases it at the
     end of the block.
     """
 
@@ -149,7 +149,7 @@ class SyncHold(SyncHeld):
         return self._background.run_or(wait, True)
 
     def hand_over(self, identity: str, timeout_s: float | None = None) -> None:
-        """Pass the leadership or lock to the waiter whose identity or ``data`` is ``identity``.
+        """Pass a leadership or SyncLock to the waiter whose identity or ``data`` is ``identity``.
 
         Raises GuardError if the hold is lost, and NoNodeError if there is no such waiter. Check
         ``is_held`` after an error: if the waiter left during the call, the hold may be released.
@@ -317,9 +317,9 @@ class SyncElection(SyncLock):
         """Call ``work(leadership)`` in each term, until cancelled or the client closes.
 
         If ``work`` returns or raises an Exception, the candidate resigns and campaigns again. After
-        an exception it pauses, for up to 30 seconds if ``work`` keeps failing. The exception is
-        logged, but a CoordError is not if leadership was lost or the client is closing. Permanent
-        errors in campaigning, such as NoAuthError and ForeignPathError, are raised.
+        an exception it pauses, for up to 30 seconds if ``work`` keeps failing. Exceptions are
+        logged, except for a CoordError after a loss of leadership or while the client is closing.
+        Permanent errors in campaigning, such as NoAuthError and ForeignPathError, are raised.
         """
         check_function("work", work)
         background = self._background
@@ -368,7 +368,10 @@ class SyncLeaders(Cancellable):
         """The task reading ``_inner``. A timeout must not cancel it: that would end ``_inner``."""
 
     def next(self, timeout_s: float | None = None) -> Holder | None:
-        """Return the next leader. Raises OperationTimeoutError, or StopIteration once closed."""
+        """Return the next leader, or raise StopIteration once closed.
+
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
+        """
         waits = self._background.waits
         try:
             pending = self._wait(partial(waits.run, lambda: self._fetch(timeout_s)))
@@ -543,15 +546,15 @@ class SyncGroupView:
     def wait_changed(self, timeout_s: float | None = None) -> Mapping[str, bytes]:
         """Block until the members have changed since this thread's previous call, and return them.
 
-        A thread's first call starts from the latest result of any thread or, if there is none, from
-        the opening of the view. Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
-        Waiting on a view that is not open raises MisuseError.
+        A thread's first call waits for a change since the latest call returned in any thread, or
+        else since the view was opened. Raises OperationTimeoutError after ``timeout_s`` (None: no
+        limit). Waiting on a view that is not open raises MisuseError.
         """
         wait = partial(self._inner.wait_changed_for, threading.current_thread(), timeout_s)
         return dict(self._background.run(self._background.waits.run(wait)))
 
     def on_change(self, callback: Callable[[Mapping[str, bytes]], object]) -> Callable[[], None]:
-        """Call ``callback`` with the members after each change, on the client's callback thread.
+        """Call ``callback`` with the members when they change, on the client's callback thread.
 
         The callback may block and use the client. If 1,000 of its calls are queued, further changes
         are merged into the last call. Register the callback before entering the view to get the

@@ -131,7 +131,7 @@ class _Threads:
 
 
 def _call(work: Callable[[SyncScheduledRun], object], run: SyncScheduledRun) -> None:
-    """A ``sys.exit`` in ``work`` ends only this run."""
+    """Call ``work(run)``. A ``sys.exit`` in it ends only this run."""
     try:
         call_work(work, run)
     except SystemExit as error:

@@ -144,8 +144,8 @@ class SyncCounter:
 class SyncJob(SyncHold):
     """A hold on one item. If it is released or lost before :meth:`ack`, the item stays queued.
 
-    ``with job`` acknowledges the item. If the block raises, the item is delivered again after the
-    queue's backoff, or becomes a dead letter if this was its last attempt.
+    ``with job`` acknowledges the item. If the block raises an Exception, the item is delivered
+    again after the queue's backoff, or becomes a dead letter after its last attempt.
 
     A shutdown that interrupts the block returns the item without a backoff. The attempt is not
     counted, unless this consumer gets the item again. The same applies once ``is_held`` or
@@ -225,7 +225,7 @@ class SyncWorkQueue(Cancellable):
         """Block until an item is available, and return its job: ``with queue.get() as job``.
 
         Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or
-        OperationCancelledError after :meth:`cancel` and normally once the program is shutting down.
+        OperationCancelledError if :meth:`cancel` or a shutdown ends the wait.
         """
         with self._call() as call:
             get = until_stopped(self._client, call, lambda: self._inner.get(timeout_s))
@@ -349,7 +349,7 @@ class SyncPartitioner:
                 self._background.run_or(asyncio.wait(started), None)
 
     def stop(self) -> None:
-        """End :meth:`run` or :meth:`run_forever` once its threads finish. This is permanent."""
+        """Stop this member permanently. ``run`` or ``run_forever`` returns once its work ends."""
         self._background.submit(self._stopped.set)
 
     async def _on_thread(
