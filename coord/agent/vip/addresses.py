@@ -77,7 +77,7 @@ class Addresses(Resource):
         self._conflict_due = 0.0
         self._has_gained = False
         self._gone_by = 0.0
-        """When the kernel will have removed the addresses."""
+        """The time by which the kernel removes the addresses unless renewed."""
         self._lease_end = 0.0
         self._use(settings.bindings)
         self.update(settings)
@@ -193,7 +193,7 @@ class Addresses(Resource):
 
     @property
     def _lease_s(self) -> float:
-        # Read the clock before remaining_s. In the other order, a pause would extend the lease.
+        # Read the clock before remaining_s, or a freeze between the reads would extend the lease.
         at, remaining_s, grace_s = now(), self._hold.remaining_s, self._settings.grace_s
         if remaining_s or not grace_s:
             self._lease_end = at + remaining_s + grace_s
@@ -242,9 +242,9 @@ class Addresses(Resource):
                 continue
             self._reconfigured.discard(binding)
             if state.lifetime_s is None:
-                # While the leadership is in doubt, add no new address. Restore an address that
-                # someone deleted. Do not restore one that expired, because another host may have
-                # taken over while this process was frozen.
+                # While the leadership is in doubt, add no new address, and restore only one that
+                # someone deleted. If it expired instead, another host may have taken over while
+                # this process was frozen.
                 if self._is_in_doubt and is_new and self.held:
                     continue
                 if self._is_in_doubt and (is_new or now() >= expires_at):

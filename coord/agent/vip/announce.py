@@ -104,7 +104,7 @@ class Announcement(NamedTuple):
 
 
 class Listener:
-    """Passes on the announcements of one IP version, from all devices. Raises OSError."""
+    """Calls ``on_heard`` for announcements of one IP version on any device. Raises OSError."""
 
     def __init__(self, version: int, on_heard: Callable[[Announcement], None]) -> None:
         self._on_heard = on_heard
@@ -138,7 +138,7 @@ class Listener:
         packet, ancillary, _, _ = self._socket.recvmsg(1_500, 128)
         details = {kind: data for _, kind, data in ancillary}
         found = read_advertisement(packet)
-        # Ignore a hop limit below 255: a router forwarded the packet (RFC 4861, section 7.1.2).
+        # A packet with a hop limit below 255 may have crossed a router (RFC 4861, section 7.1.2).
         if found is None or details.get(socket.IPV6_HOPLIMIT) != struct.pack("i", 255):
             return None
         (index,) = struct.unpack_from("I", details[socket.IPV6_PKTINFO], 16)

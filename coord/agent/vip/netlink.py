@@ -94,7 +94,7 @@ class Devices:
     async def put(self, address: Address, state: State, lifetime_s: int) -> None:
         options = {"valid_lft": lifetime_s, "preferred_lft": lifetime_s}
         if address.version == 6:
-            # NODAD skips duplicate address detection, which delays a handover by a second.
+            # NODAD skips duplicate address detection, which would delay a handover by a second.
             # NOPREFIXROUTE keeps an existing subnet route from getting this address's lifetime.
             # A preferred_lft of 0 makes outgoing connections avoid the address. They would break
             # when it moves.

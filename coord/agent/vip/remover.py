@@ -19,12 +19,12 @@ _TIMEOUT_S: Final = 10.0
 
 
 def find_ip() -> str | None:
-    """The path of iproute2's ``ip``. It starts much faster than pyroute2 can be imported."""
+    """Find iproute2's ``ip``, which the watchdog runs because pyroute2 is slow to import."""
     return find_program("ip")
 
 
 class Remover:
-    """A watchdog for a set of addresses that can change."""
+    """Controls the watchdog process that removes the addresses."""
 
     def __init__(self) -> None:
         self._bindings: tuple[Binding, ...] = ()

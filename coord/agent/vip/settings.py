@@ -15,7 +15,7 @@ from coord.model.errors import ConfigError
 Address = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 EXPIRY_DELAY_S: Final = 2.0
-"""How late the kernel may remove an address. It checks lifetimes at most once a second, and its
+"""How late the kernel may remove an address. It may postpone a lifetime check by a second, and its
 timers may fire an eighth of their duration late."""
 LIFETIME_MAX_S: Final = 8
 """The longest lifetime that coord sets. An address with a longer lifetime was configured by another
@@ -36,7 +36,7 @@ cluster learns of its successor from these announcements."""
 
 
 def lifetime_for(remaining_s: float) -> int:
-    """An address lifetime that makes the kernel remove the address within ``remaining_s``, or 0."""
+    """A lifetime that makes the kernel remove an address within ``remaining_s``; 0 if none fits."""
     return max(0, math.floor(min(remaining_s - EXPIRY_DELAY_S, LIFETIME_MAX_S)))
 
 
@@ -76,7 +76,7 @@ def parse_binding(text: str, default_device: str) -> Binding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VipSettings:
-    """Addresses that move together. Raises ConfigError."""
+    """The settings of addresses that move between hosts together. Raises ConfigError."""
 
     bindings: tuple[Binding, ...]
     election: Election
@@ -136,7 +136,7 @@ class VipSettings:
         """How far the lease on the addresses extends beyond the session's timeout.
 
         The servers wait for a grace period before they expire a timed-out session. With a short
-        timeout, the lease includes that period. Otherwise an ordinary Raft election could end it.
+        timeout, the lease includes that period. Otherwise a Raft election could end the lease.
         """
         return EXPIRY_GRACE_S if self.is_quick else 0.0
 
