@@ -47,7 +47,7 @@ async def publish(client: Client, path: str, kind: str, data: bytes = b"") -> No
     try:
         while True:
             with contextlib.suppress(SessionExpiredError, OverloadedError, NoSpaceError):
-                # Claim the path first: a marker under an unclaimed path makes the claim fail.
+                # Set the path up as an election first. A marker under it would prevent that.
                 await claim(client, path, LeaderElection.KIND)
                 session_id = client.session_id
                 znode = join(path, name_of(session_id, kind))

@@ -33,7 +33,7 @@ class Tenure:
         self._recipe = LeaderElection(client, election.path, election.identity)
         self.tokens: set[int] = set()
         self.was_replaced = False
-        """Whether the last :meth:`regain` found that another host may have led."""
+        """Whether another host may have led meanwhile. Read it after :meth:`regain` returns."""
         self._adopt(hold)
 
     async def regain(self, own: record.Record) -> None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 CONFIRM_S: Final = 2.0
 """The minimum wait for a silent predecessor to confirm its stop before it is fenced."""
 RETURN_S: Final = 10.0
-"""How long the predecessor may get to reconnect, once this host has returned from an outage."""
+"""How long after its own outage a new leader may wait for its predecessor to reconnect."""
 _POLL_S: Final = 0.2
 
 

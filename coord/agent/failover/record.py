@@ -29,7 +29,7 @@ NAME: Final = "active"
 @dataclass(frozen=True, slots=True)
 class Record:
     identity: str
-    """The leader's identity, without the process ID of a default identity."""
+    """The leader's identity. The default, ``HOST:PID``, is shortened to ``HOST``."""
     host: str
     instance: str
     """A hash of the machine, its network namespace and ``Resource.key``.
@@ -47,9 +47,9 @@ class Record:
 
     @classmethod
     def local(cls, identity: str, resource_key: str, *, any_resource: bool = False) -> Record:
-        """The record of this host. It also matches this host's record from before a restart.
+        """Build this host's record from values that a restarted agent can recognise as its own.
 
-        With ``any_resource``, it matches even if ``resource_key`` has changed since then.
+        With ``any_resource``, that works even if ``resource_key`` has changed.
         """
         host, machine_id, namespace = socket.gethostname(), [], []
         with contextlib.suppress(OSError):

@@ -1,7 +1,7 @@
 """A helper process that runs a stop command if its parent is killed or frozen.
 
 The parent writes lines to the helper's standard input: ``deadline SECONDS``, ``action GROUP`` for
-the process group of a running action (0: none), and ``dismiss 0``.
+the process group of a running OCF action (0: none), and ``dismiss 0``.
 
 To start quickly, the helper runs without site-packages: avoid even indirect third-party imports.
 """
@@ -47,7 +47,7 @@ class Watchdog:
         os.set_blocking(self._pipe.fileno(), False)
 
     def renew(self, deadline: float) -> bool:
-        """Move the deadline. Returns False if the helper has exited."""
+        """Set when the stop command is due. Returns False if the helper has exited."""
         self._send("deadline", deadline)
         return self._process.poll() is None
 
