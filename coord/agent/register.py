@@ -117,7 +117,8 @@ class _Registration:
             instance.endpoint == old.instance.endpoint
             and (instance.service, instance.id) == (old.instance.service, old.instance.id)
             and (new.root, new.command) == (old.root, old.command)
-            and (new.grace_s == old.grace_s or not new.command)  # A job's grace cannot change.
+            # A running command's grace period cannot change.
+            and (new.grace_s == old.grace_s or not new.command)
         )
         if is_same:
             self._settings = new
@@ -217,7 +218,7 @@ class _Registration:
                 failure, self._new_failure = self._new_failure, None
                 wanted = self._settings.instance
                 labels: dict[str, Any] = {name: getattr(wanted, name) for name in _LABELS}
-                # Ignore timeouts: the service publishes its latest state when the cluster returns.
+                # Ignore timeouts: ``Service`` publishes its latest state when the cluster returns.
                 try:
                     with contextlib.suppress(errors.OperationTimeoutError):
                         await self._service.set_health(self._monitor.healthy, failure, timeout_s=1)

@@ -80,7 +80,8 @@ class Destination:
             # A file that is checked before installation may include other files. Install it last.
             for file in sorted(files, key=lambda file: file._checks_candidate):
                 await file._check_candidate(files[file])
-                if len(files) == 1 and not late and not file.in_place:  # Nothing to undo later.
+                # One atomic write without a later check needs no rollback.
+                if len(files) == 1 and not late and not file.in_place:
                     original = await file._save(old[file], files[file])
                     await write_in_thread(functools.partial(file._install, files[file]))
                     return {file: original}

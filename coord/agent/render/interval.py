@@ -1,6 +1,6 @@
 """Enforce a minimum interval between runs of a reload command.
 
-HAProxy is still reloading when the command returns, and ignores another signal until it is done.
+HAProxy may still be reloading when the command returns, and ignores another signal meanwhile.
 The modification time of a file in the state directory records the last run. The interval thus
 normally holds across restarts, and between processes that run the same command.
 """

@@ -28,5 +28,5 @@ def lacks_setting(rendered: bytes) -> bool:
 
 
 def apply_setting() -> None:
-    """Turn the setting on for all virtual servers of the host. Raises OSError."""
+    """Turn the setting on for all virtual servers in this network namespace. Raises OSError."""
     SETTING_FILE.write_bytes(b"1\n")

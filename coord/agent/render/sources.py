@@ -68,7 +68,7 @@ class Readers:
         return default
 
     def children(self, path: str) -> list[str]:
-        """The sorted names below a znode; none if it does not exist."""
+        """The sorted names of a znode's children, or [] if it does not exist."""
         check_path(str(path))
         return list(self._read("children", str(path)))
 
@@ -144,7 +144,7 @@ class Sources:
 
     @property
     def due_at_s(self) -> float | None:
-        """The wall-clock time at which retained instances are next dropped, or None."""
+        """The earliest wall-clock deadline for dropping retained instances, or None."""
         times_s = (each.release_at_s for each in self._retentions.values())
         return min(filter(None, times_s), default=None)
 

@@ -34,8 +34,8 @@ from coord_client.files import Owner
 
 FIRST_RETRY_S: Final = 0.25
 REJECTED_RETRY_S: Final = 60.0
-"""The longest retry delay for a rejected file. A check may fail for a reason outside the file, such
-as a missing certificate."""
+"""The longest retry delay for a rejected file. Retries can help because a check may fail for an
+external reason, such as a missing certificate."""
 COALESCE_PERIODS_MAX: Final = 4
 OWN_INSTANCES_WAIT_S: Final = 3.0
 """How long the first rendering waits for this agent's own health checks. A check with the default
@@ -302,7 +302,7 @@ class _Renderer:
             self._fail(error)
 
     async def _render_with_own_instances(self) -> bytes:
-        """Render, waiting briefly for this agent's own instances so that the file lists them."""
+        """Render. The first time, wait briefly so that the file can list this agent's instances."""
         data = await self._sources.render()
         deadline = asyncio.get_running_loop().time() + OWN_INSTANCES_WAIT_S
         while any(map(self._sources.lacks_health_of, self._awaited)):
@@ -322,7 +322,7 @@ class _Renderer:
         return not (self.settings.reload or "keepalived" in directories)
 
     def prepare_kernel(self) -> None:
-        """Enable the host-wide IPVS setting if the file needs it and is in use."""
+        """Enable the kernel's IPVS setting if the file needs it and is in use."""
         if self.error is not None or self.needs_reload:
             return
         purpose = "so that persistent clients leave a draining server"
@@ -389,7 +389,7 @@ class _Renderer:
             self._warn("reload_failed", f"the reload command for {path} {failure.text}")
             return
         self._problems.pop("reload_failed", None)
-        with contextlib.suppress(OSError):  # The next write reports a read-only directory.
+        with contextlib.suppress(OSError):  # A leftover marker causes an extra reload.
             self._reload_due.unlink()
         self._report("reloaded", f"reloaded {path}", path=path)
 
@@ -410,7 +410,8 @@ class _Group:
         self.members: list[_Renderer] = []
         self.is_reloading = False
         self.lock = asyncio.Lock()
-        """Keeps a check or reload from seeing another update's unchecked files in this group."""
+        """Serializes the group's updates, so that one's check or reload cannot see another's
+        unchecked files."""
 
     @classmethod
     def join(cls, renderer: _Renderer) -> _Group:
