@@ -1,4 +1,4 @@
-"""An ``elect`` task that keeps nothing running, and only runs commands when its role changes."""
+"""An ``elect`` task that runs commands at role changes, instead of keeping a program running."""
 
 from __future__ import annotations
 

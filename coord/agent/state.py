@@ -11,7 +11,7 @@ from pathlib import Path
 
 
 def state_directory() -> Path:
-    """``$STATE_DIRECTORY``, or else the user's state directory. It may not exist yet."""
+    """The directory for the agent's state files. It may not exist yet."""
     if given := os.environ.get("STATE_DIRECTORY"):
         return Path(given.split(":")[0])
     home = os.path.expanduser("~/.local/state")  # noqa: PTH111 - Path raises without a home.

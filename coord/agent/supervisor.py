@@ -154,7 +154,7 @@ def _describe(error: Exception) -> str:
 
 
 class Supervisor:
-    """The running tasks. ``report_for`` returns the Report of a task name."""
+    """Runs the agent's tasks. ``report_for(name)`` returns the Report that logs a task's events."""
 
     def __init__(self, report_for: Callable[[str], Report]) -> None:
         self._report_for = report_for
@@ -212,7 +212,7 @@ class Supervisor:
         return [started for each in self.tasks if (started := each.inspect())]
 
     async def wait_inspected(self) -> None:
-        """Bring the statuses up to date. A task whose I/O hangs keeps its last status."""
+        """Bring the statuses up to date. The wait is limited, because a task's I/O may hang."""
         if started := self.inspect():
             await asyncio.wait(started, timeout=INSPECT_WAIT_S)
 

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from coord_client import Client
 
 CONNECTION_VARIABLES: Final[ContextVar[Mapping[str, str]]] = ContextVar("connection variables")
-"""The environment variables for reaching the cluster. They are kept per context, because a reload
-can change them."""
+"""The environment variables for reaching the cluster. A task keeps those that it started with,
+even if a reload changes them."""
 
 
 def connection_environment() -> Mapping[str, str]:
@@ -48,7 +48,7 @@ class Metric:
     """One sample for Prometheus. The agent adds the prefix ``coord_agent_``."""
 
     name: str
-    """A key of ``coord.agent.monitoring.FAMILIES``."""
+    """The unprefixed name, which must be in ``coord.agent.monitoring.FAMILIES``."""
     value: float
     labels: Mapping[str, str] = field(default_factory=dict)
 
@@ -99,7 +99,7 @@ class Report:
     sink: Callable[[Event], None]
     hooks: Hooks = field(default_factory=Hooks, compare=False)
     is_supervised: bool = False
-    """True in the Report that ``coord agent`` gives a task. The agent restarts failed tasks."""
+    """Whether the task runs under ``coord agent``, which restarts failed tasks."""
 
     def __call__(self, name: str, message: str, /, **fields: object) -> None:
         self.sink(Event(name, message, fields))
@@ -119,7 +119,7 @@ class Report:
         self.hooks.reload = take
 
     def on_inspect(self, inspect: Callable[[], Future[None] | None]) -> None:
-        """Have ``inspect`` start the I/O that the status needs. Its future might never finish."""
+        """Have ``inspect`` start the I/O that the status needs. That I/O might never finish."""
         self.hooks.inspect = inspect
 
     def on_refresh(self, refresh: Callable[[], None]) -> None:

@@ -25,7 +25,7 @@ from coord_client.files import read_text
 
 SHIPPED: Final = ("haproxy", "nginx", "keepalived", "prometheus")
 READERS: Final = ("instances", "services", "get", "children", "resolve")
-"""The methods that templates call on the argument of ``Template.render``."""
+"""The names of the template functions that read services, znodes and addresses."""
 
 _OWN_FAULTS: Final = (BadArgumentsError, ConfigError)
 _CODE_PREFIX: Final = "<template>"
