@@ -161,7 +161,7 @@ def _tidy(directory: Path, prefix: str) -> None:
 
 
 def ask_agents(directory: Path, request: bytes = b"") -> Iterator[dict[str, Any]]:
-    """Yield the status of each running agent with a socket in ``directory``. The status is read
+    """Yield the status of each agent that answers on a socket in ``directory``. The status is read
     before ``request`` is sent. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         for path in sorted(directory.iterdir()):
@@ -182,7 +182,7 @@ def _ask(path: Path, request: bytes) -> bytes:
                         connection.sendall(request)
                 return status
         except (ConnectionError, FileNotFoundError):
-            return b""  # That agent has stopped or was killed.
+            return b""  # The socket is stale or belongs to another host.
         except TimeoutError:
             raise TimeoutError(0, f"no answer within {TIMEOUT_S:g} s", str(path)) from None
 

@@ -84,7 +84,7 @@ class OcfSettings:
     agent: Path
     instance: str
     parameters: tuple[str, ...] = ()
-    """Each is NAME=VALUE."""
+    """The resource's parameters, each as NAME=VALUE."""
     interval_s: float = MONITOR_INTERVAL_S
     timeout_s: float | None = None
     assume_stopped: bool = False
@@ -136,7 +136,7 @@ class OcfResource(Resource):
         self._updated.set()
 
     async def load(self) -> None:
-        """Check the parameters against the agent's metadata. Raises ConfigError."""
+        """Check the parameters against the resource agent's metadata. Raises ConfigError."""
         agent = self._settings.agent
         try:
             done = await asyncio.to_thread(

@@ -23,7 +23,7 @@ RUN_AS: Final = "commands run as the agent's user; put `runuser -u USER --` befo
 
 
 def shell_command(statement: Statement) -> str | None:
-    """Return the statement's script as a shell command, or omit the statement and return None."""
+    """Return the script as a shell command. If it is invalid, report that and return None."""
     script = _script(statement)
     words = _words(script)
     if not words or words[0].startswith("-") or "\0" in "".join(words):

@@ -86,7 +86,7 @@ class Statement:
         return found[-1].argument
 
     def number(self, *keywords: str, low: float = 0, high: float = 86_400) -> float | None:
-        """Like :meth:`text`, for a number. None if it is absent or invalid."""
+        """Like :meth:`text`, but return a number, or None if it is absent or invalid."""
         text = self.text(*keywords)
         if re.fullmatch(r"-?[0-9]{1,9}(\.[0-9]{0,9})?|\.[0-9]{1,9}", text):
             value = float(text)
@@ -249,5 +249,5 @@ def _decode(path: Path) -> str:
     try:
         return decode_text(data, str(path))
     except ConfigError:
-        # keepalived accepts any encoding, and comments often use an older one. Retry without them.
+        # keepalived accepts any encoding, and comments may not be UTF-8. Retry without comments.
         return decode_text(re.sub(rb"(?m)(^|\s)[#!][^\n\"']*$", rb"\1", data), str(path))

@@ -1,4 +1,4 @@
-"""Choose one timing for the checks of a table. In keepalived, each check has its own."""
+"""Choose one timing for all checks of a TOML table. In keepalived, each check has its own."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Turn the scripts, processes and devices that instances track into the check of a table."""
+"""Build a TOML table's health check from keepalived's tracked scripts, processes and devices."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Assemble the agent's file and the report."""
+"""Assemble the agent's TOML file, and a report of its differences from keepalived.conf."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ _STOPS: Final = (
 
 
 class _Settings(NamedTuple):
-    """An instance as keepalived runs it, after the defaults and overrides."""
+    """A VRRP instance's settings, after applying keepalived's defaults and overrides."""
 
     priority: int
     preempt_after_s: float | None
@@ -162,7 +162,7 @@ def _addresses(bindings: list[Binding]) -> Table:
 
 
 def _path(owner: Statement, members: list[Statement], taken: set[str]) -> Table:
-    """Name the election after the router id, since instance names may differ between hosts."""
+    """Name the election after virtual_router_id, since instance names may differ between hosts."""
     router_id = min(int(each.number("virtual_router_id", high=255) or 0) for each in members)
     path = f"/keepalived/{router_id}"
     while path in taken:
@@ -252,7 +252,7 @@ def _election(instances: dict[Statement, _Settings], mode: str, *, has_addresses
 
 
 def _report_networks(instances: list[Statement], cluster: set[str]) -> None:
-    """Warn if traffic to the cluster may bypass a VRRP interface. The agent would then not notice
+    """Warn if traffic to the cluster may bypass a VRRP interface. The agent might then not notice
     when that interface stops passing traffic."""
     lines = [line for each in instances for line in each.find("interface")[-1:]]
     for line in lines:
