@@ -27,7 +27,7 @@ class Account:
         return cls(entry.pw_name, uid, entry.pw_gid, tuple(groups))
 
     def may(self, path: Path, mode: int) -> bool:
-        """``os.access`` for this user. Raises OSError if this process cannot assume its ids.
+        """Run ``os.access`` as this user. Raises OSError if switching to the user fails.
 
         access(2) takes ACLs, links and parent directories into account. It checks the real ids, so
         this process switches them to the user's. The effective uid is kept, so that the process can

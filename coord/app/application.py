@@ -89,7 +89,7 @@ def run(
 ) -> int:
     """Run a server until it is asked to stop, and return its exit code.
 
-    A failure to start normally raises ConfigError or StorageError.
+    Startup failures such as a bad setting raise ConfigError or StorageError.
     """
     if sys.flags.optimize:
         raise ConfigError("coord cannot run under python -O: its safety checks use assertions")
@@ -131,7 +131,7 @@ def run(
             audit,
         )
         sockets.callback(application.has_ended)
-        # Closing the runner may wait for a DNS lookup, so cancel the deadline only afterwards.
+        # Closing the runner may wait for a DNS lookup, so the shutdown timer is cancelled after it.
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             return runner.run(application.live(client, peer, http, local))
 
@@ -269,7 +269,7 @@ class Application:
         # during the cleanup after a failure, and a started node would then hit misleading errors.
         self._listen_for_clients(client, http)
         if decision is not None:
-            # The new hello lets peers send messages, so it had to wait until the node existed.
+            # Peers may send messages once they learn the cluster id, so the node must exist first.
             transport.introduce(hello_after(hello, decision))
         node.start()
         if isinstance(decision, NewCluster):
@@ -356,7 +356,7 @@ class Application:
         decisions: list[NewCluster | Join] = []
 
         def on_decided(decision: NewCluster | Join) -> None:
-            # Persist the decision at once. A later one could differ if a peer is wiped meanwhile.
+            # Persist this at once. Deciding again after a crash could differ if a peer was wiped.
             if isinstance(decision, NewCluster):
                 store.bootstrap(decision.cluster_id, decision.membership)
             else:

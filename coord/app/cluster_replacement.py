@@ -2,8 +2,8 @@
 
 The server connects to its former peers, so that a peer with an empty data directory joins it
 instead of bootstrapping. On its first start, the server waits before it serves, because a client
-may still be using the former cluster's locks. A server restored at other addresses is a separate
-copy, and can skip the wait.
+may still be using the former cluster's locks. A server restored at other addresses can skip the
+wait if it finds that cluster running. It then serves as a separate copy.
 
 A real restore begins by stopping all servers. If even one former peer still runs another cluster,
 the restore may be a mistaken attempt to repair one server. The restored server normally records
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.05
 _RECORD_INTERVAL_S: Final = 1.0
 _FIRST_ANSWER_S: Final = 10.0
-"""The time that a busy peer gets to finish its handshake, even if the startup wait is shorter."""
+"""How long startup may wait for pending first dials to peers, even if the usual wait is shorter."""
 _SERVING_AS_COPY: Final = "the source cluster is running at other addresses: serving as a copy"
 
 # JSON logs carry this name, and operators may filter on it. Keep it as in older releases.
@@ -62,7 +62,8 @@ def timed_wait(former: FormerCluster, wait_s: float) -> str:
 
 
 def conflict(former: FormerCluster, clusters: Mapping[NodeId, str]) -> str:
-    """Why serving now could lose writes or duplicate a lock; empty if no reason is known."""
+    """Describe the peers in other clusters, or return "". Serving beside them could lose writes or
+    duplicate a lock."""
     if running := sorted(peer for peer, it in clusters.items() if it == former.cluster):
         return (
             f"not serving: this server was restored, but the former cluster {former.cluster} is"
