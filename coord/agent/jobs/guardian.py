@@ -13,7 +13,7 @@ job. Each has its own process group and blocks most signals.
   ``["terminate", null]``. End of file kills the job.
 - to ``coord``: ``["started", pid]``, ``["failed", errno]``, ``["stopped", signal]``,
   ``["waiting", pids]`` and ``["done", return code]``. The code is null if the guardian ended the
-  job or did not start it. End of file means that both helpers have exited.
+  main process or did not start it. End of file means that both helpers have exited.
 
 To start quickly, the helpers run without site-packages: avoid even indirect third-party imports.
 """
@@ -98,7 +98,7 @@ class Lease:
         self._grace_end = min(self._grace_end, at)
 
     def due(self, at: float, *, must_end: bool = False) -> signal.Signals | None:
-        """Return the signal to send now, if any. Only SIGKILL is returned more than once."""
+        """Return the signal to send now, if any. Only SIGKILL is returned repeatedly."""
         if at >= self.kill_at:
             self.revoke(at)
             return signal.SIGKILL
@@ -145,8 +145,8 @@ class _Guardian:
         self._reported_survivors = False
 
     def run(self, backup: int, messages: list[Any]) -> int | None:
-        """Wait for the job to end. Return its return code, or None if the guardian ended it.
-        ``backup`` is a pipe that closes when the parent helper dies."""
+        """Wait for the job. Return its main process's return code, or None if the guardian ended
+        that process. ``backup`` is a pipe that closes when the parent helper dies."""
         wakeup = _wake_on_sigchld()
         selector = selectors.DefaultSelector()
         for descriptor in (wakeup, backup, self._channel.socket.fileno()):
@@ -256,7 +256,7 @@ def _wake_on_sigchld() -> int:
 
 
 def _start_job(channel: _Channel, launch: Launch) -> tuple[int, int | None]:
-    """Return the job's PID and, on a terminal, the PID from :func:`_start_probe`."""
+    """Return the PIDs of the job and, if any, the process detecting terminal access."""
     gate, opener = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -288,9 +288,9 @@ def _execute(launch: Launch) -> NoReturn:
 
 
 def _start_probe(channel: _Channel, group: int) -> int:
-    """Add an idle process to ``group`` that stops when any member needs the terminal.
+    """Add an idle process to ``group`` that stops when the group gets SIGTTIN or SIGTTOU.
 
-    The job's main process does not always stop: timeout(1), for one, ignores SIGTTIN and SIGTTOU.
+    This reveals terminal access even if the main process ignores them, as timeout(1) does.
     """
     for number in TERMINAL_ACCESS:
         signal.signal(number, signal.SIG_DFL)

@@ -30,7 +30,7 @@ class Supervised(Protocol):
     """A command that is terminated unless its lease is renewed."""
 
     async def wait(self) -> int | None:
-        """See :meth:`Job.wait`."""
+        """Return the command's return code, or None if coord ended or skipped it."""
         ...
 
     def signal(self, number: int) -> None: ...
@@ -38,7 +38,7 @@ class Supervised(Protocol):
     def renew(self) -> None: ...
 
     def kill(self) -> None:
-        """See :meth:`Job.kill`."""
+        """Kill the command immediately."""
         ...
 
 
@@ -56,7 +56,7 @@ async def run_while_held(
 ) -> int | None:
     """Wait for ``command``, forwarding ``signals`` to it. Kill it when ``lost`` completes.
 
-    Returns its exit code (128 + N for signal N), or None if ``command.wait()`` returns None.
+    Returns its exit code (128 + N for signal N), or None if coord ended or skipped it.
     """
     ended = asyncio.ensure_future(command.wait())
     gone = asyncio.ensure_future(lost)

@@ -97,11 +97,11 @@ class Job:
         self._backup.send_signal(signal.SIGCONT)
 
     def terminate(self) -> None:
-        """Have the job sent SIGTERM, and SIGKILL after the grace period."""
+        """Have the guardian send SIGTERM, and SIGKILL after the grace period."""
         self._send("terminate", None)
 
     def kill(self) -> None:
-        """Have the job killed at once."""
+        """Have the job killed immediately."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
         self._backup.send_signal(signal.SIGCONT)

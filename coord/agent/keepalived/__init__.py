@@ -1,1 +1,1 @@
-"""Translate keepalived.conf into the agent's file."""
+"""Translate keepalived.conf into the agent's configuration."""

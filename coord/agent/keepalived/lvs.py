@@ -96,7 +96,7 @@ def _tag(instances: list[Table], host: str) -> str:
 
 
 def _connects(instance: Table) -> bool:
-    """Whether a check connects to the server's own port, as the template's TCP check would."""
+    """Whether a TCP or HTTP check targets the server's own port, like the template's check."""
     targets = json.dumps([instance.get("check_tcp"), instance.get("check_http")])
     own = re.escape(_host_port(instance["address"], instance["port"]))
     return re.search(rf'"(http://)?{own}["/]', targets) is not None

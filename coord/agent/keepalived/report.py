@@ -287,11 +287,11 @@ _NOTES: Final = (
         ),
     ),
 )
-"""Rows of (features, note). The report has the note if the translation uses any of the features."""
+"""Rows of (features, note). A note is reported if the translation uses any listed feature."""
 
 
 class Omission(NamedTuple):
-    """Lines that are left out or have a remark. They are not quoted, as some contain passwords."""
+    """A report entry for dropped or altered lines. It omits their text, which may hold secrets."""
 
     file: str
     line: int
