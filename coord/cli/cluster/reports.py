@@ -24,11 +24,11 @@ class Report:
     """The server id, or 0 if unknown."""
     status: Mapping[str, Any] = field(default_factory=dict)
     details: Mapping[str, object] = field(default_factory=dict)
-    """The full report. Read its keys through ``diagnostics`` or ``activity``, so that mypy checks
-    them."""
+    """The reply to a diagnostics or activity request. Read it through the typed properties below,
+    so that mypy checks the keys."""
     error: str = ""
     via: str = ""
-    """The address of the relay that was asked for the report; empty if none was used."""
+    """The address of the server asked to relay this report, or ""."""
     sent_ms: float = 0
     """This host's wall clock when ``details`` was requested, or 0."""
     round_trip_ms: float = 0

@@ -109,8 +109,8 @@ async def _ask_again(target: Target, answers: Sequence[ask.Answer], op: int) -> 
 
 
 def _without_tls(status: ask.Answer) -> ask.Answer:
-    """Replace ``status`` with an error if its server requires TLS. Plaintext would only cause a
-    warning in its log."""
+    """Replace ``status`` with an error if its server requires TLS. A plaintext request would fail
+    and make the server log a warning."""
     tls = NodeView.of(status).tls
     if tls and tls["modes"]["client"] == "required":
         return ask.Answer(status.address, None, ask.SERVER_REQUIRES_TLS, Cause.TLS)

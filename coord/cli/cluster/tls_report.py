@@ -49,7 +49,7 @@ def trust_difference(views: Sequence[NodeView], digest: str = "coord_cas_digest"
 
 
 def notes(views: Sequence[NodeView]) -> list[str]:
-    """Facts about the CAs that may be intended, and are therefore not warnings."""
+    """Notes about the CAs. They are not warnings, because the setup may be deliberate."""
     difference = "" if trust_difference(views) else trust_difference(views, "cas_digest")
     return [*_certificates_by_ca(views), *filter(None, [difference])]
 

@@ -156,7 +156,7 @@ def value_of(value: str | None, file: Path | None, *, as_json: bool) -> bytes:
         return file.read_bytes()
     if value == "-":
         return read_input()
-    # Avoid Path.is_file, which raises if the value is too long for a file name.
+    # Avoid Path.is_file, which can raise if the value is too long for a file name.
     if value and value.startswith("@") and os.path.isfile(value[1:]):  # noqa: PTH113
         text = f"the value is the text {value}; to store the file, write --file {value[1:]}"
         output.warn(text, as_json=as_json)
@@ -175,7 +175,7 @@ def has_input() -> bool:
     The data is not read, because it may belong to a loop or a script around this command.
     """
     if sys.platform != "win32":
-        # Standard input may be closed, or be a device.
+        # The check can fail if standard input is closed or a device.
         with contextlib.suppress(AttributeError, ImportError, OSError, ValueError):
             import fcntl
             import termios
