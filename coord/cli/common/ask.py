@@ -154,7 +154,7 @@ class Channel:
             raise _lost(self.address, _fault_of(error), definite=refused) from error
         if reply is not None:
             return reply
-        # The certificate may be revoked: releases up to 0.5.0 then just close the connection.
+        # Servers up to 0.5.0 just close the connection if the client's certificate is revoked.
         if self._tls is not None and xid == 1:
             raise _lost(self.address, Fault(CLOSED_AFTER_HANDSHAKE, Cause.CLOSED_AFTER_HANDSHAKE))
         text = "the server closed the connection without replying"
@@ -182,7 +182,7 @@ async def ask(
 
 
 async def knock(address: str) -> NoReturn:
-    """Connect to a TLS port, and raise the ConnectionLostError that plaintext would get.
+    """Check that a TLS port is open, and raise ConnectionLostError to say that TLS is required.
 
     It sends nothing, so the server does not take the command for a misconfigured client.
     """
@@ -220,7 +220,7 @@ def _login_error(status: dict[str, Any]) -> NoAuthError:
         return NoAuthError("it has no data yet, so it cannot check a login").because(Cause.OTHER)
     refusal = Fault.read(status.get("refusal", ""), status.get("refusal_cause"))
     if refusal.cause is Cause.NO_USERS:
-        # Omit the remedy, which the diagnosis gives once for all servers.
+        # Omit the server's advice, which ``coord status`` prints once for all servers.
         return NoAuthError(NO_USERS).because(Cause.NO_USERS)
     if status.get("certificate"):
         return NoAuthError(refusal.text).because(Cause.CERTIFICATE_WITHOUT_USER)
@@ -284,7 +284,7 @@ async def answers_of(
     auth: Iterable[tuple[str, str]] = (),
     tls: ssl.SSLContext | None = None,
 ) -> list[Answer]:
-    """Ask every address at once, and wait as :func:`without_stragglers` does."""
+    """Ask every address at once. After one request succeeds, wait only briefly for the others."""
     asked = (answer_of(it, op, timeout_s, arguments, auth=auth, tls=tls) for it in addresses)
     found = zip(addresses, await without_stragglers(asked), strict=True)
     return [answer or Answer.of_timeout(address, PATIENCE_S) for address, answer in found]

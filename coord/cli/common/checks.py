@@ -29,9 +29,9 @@ _TUNING: Final = (
 def check_options(
     function: Command, *, own_endpoint: Callable[[dict[str, Any]], str] | None = None
 ) -> Command:
-    """Add the options, and pass them to the command as ``check``: a Check or None.
+    """Add the health check options. The command receives them as ``check``: a Check or None.
 
-    ``own_endpoint`` computes the default of ``--check-tcp`` from the command's arguments.
+    ``own_endpoint`` computes the address for a bare ``--check-tcp`` from the command's arguments.
     """
 
     @functools.wraps(function)

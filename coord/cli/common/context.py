@@ -55,11 +55,11 @@ class Target:
 
     @property
     def login(self) -> Iterable[tuple[str, str]]:
-        """A connection's ``auth`` argument. It picks up changes to a regular ``auth_file``."""
+        """The credentials to connect with. They are reread if ``auth_file`` is a regular file."""
         return self.auth_source or self.auth
 
     def with_source(self, typed: tuple[tuple[str, str], ...]) -> Target:
-        """Return a copy that adds the ``typed`` credentials and rereads a regular ``auth_file``."""
+        """Return a copy that adds the prompted credentials and rereads ``auth_file`` if it can."""
         source = credentials.source_of(self.auth_file, self.auth, typed)
         return replace(self, auth=tuple(dict.fromkeys((*self.auth, *typed))), auth_source=source)
 
@@ -156,7 +156,7 @@ def opener() -> Opener:
 def call(target: Target, body: Callable[[Client], Awaitable[T]]) -> T:
     """Connect, run ``body`` and close. ``target.timeout_s`` is the default for each request."""
     open_client = opener()
-    # With --json, warnings are deferred until there is a result, which may never come here.
+    # Print the warnings that --json deferred, because a background client may wait forever.
     if target.background:
         output.flush_warnings()
 

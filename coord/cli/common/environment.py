@@ -18,8 +18,8 @@ _READ_BESIDE: Final = {
     "password_file": "COORD_PASSWORD",
     "zk_auth_file": "COORD_ZK_AUTH",
 }
-"""Environment variables that coord reads without click. A command may read a variable if it has
-the parameter that is the variable's key here."""
+"""Environment variables that coord reads without click. Each is keyed by the name of a parameter
+that identifies the commands that may read it."""
 _GUESSES: Final = {
     "COORD_HOSTS": "ADDR ADDRESS ENDPOINT ENDPOINTS SERVER SERVERS",
     "COORD_TLS_CA": "CACERT CA_FILE TLS_CA_FILE TLS_CA_CERT",
