@@ -205,8 +205,8 @@ def _identify(chain: list[bytes], revoked: Revoked, trust: Trust) -> dict[str, o
         found = revoked.find(parsed)
         # A certificate with alternative names may have an empty subject.
         name = subject or f"with serial number {parsed[0].serial_number:X}"
-        # Take the chain's earliest expiry. Skip the root, because renewing it means changing this
-        # server's CA file.
+        # Take the chain's earliest expiry. Skip the root: it comes from this server's trust store,
+        # so the other end cannot renew it.
         credential = Credential.of_certificate(name, *min(map(Validity.of, parsed[:-1] or parsed)))
     except certificates.MALFORMED as error:
         raise HandshakeError("rejected", f"the certificate is malformed: {error}") from error
@@ -241,16 +241,16 @@ class ServerTls:
         """This server's former CAs that were replaced and distrusted in the same reload.
         ``_check_direction`` allows going back to them."""
         self._dropped_cas: dict[str, list[x509.Certificate]] = {}
-        """Maps the name of each CA that ``_note_dropped_cas`` recorded to this server's former
-        certificate chain from that CA."""
+        """The chains that this server was using when it stopped trusting their CA, by CA name. A
+        chain is removed once it is trusted again."""
         self._reminded: tuple[list[str], float] = ([], 0)
         """The expiry warnings that were logged last, and when."""
         self._modes = {"peer": config.tls.peers, "client": config.tls.clients}
         if config.node.http:
             self._modes["http"] = config.tls.http
         self.http_names = {*config.node.http_names}
-        """Names accepted in the Host header: the configured names, and those in each certificate
-        loaded so far."""
+        """Host header names that HTTPS accepts: the configured names, and those in this server's
+        certificates loaded so far."""
         self._add_names()
         self.acceptors = self.make_acceptors()
         self._subjects = self._subjects_by_ca()

@@ -43,7 +43,7 @@ KINDS: Final = {
     "elect": "elect_task_command",
     "cron": "cron_command",
 }
-"""Each table's click command, which is imported on demand from ``coord.cli.agent.<table>``."""
+"""The name of each task kind's click command in ``coord.cli.agent.<kind>``."""
 
 _SCALARS: Final = frozenset({str, int, float})
 _NAMING_KEYS: Final = ("name", "dest", "address", "addresses", "path")
@@ -318,8 +318,8 @@ class _Table:
 
     @contextlib.contextmanager
     def parse(self, values: dict[str, Any]) -> Iterator[click.Context]:
-        """Yield the parsed context. Add a location in the file to a UsageError, CoordError or
-        OSError, even one from the ``with`` block."""
+        """Yield the parsed context. A UsageError, CoordError or OSError, even from the ``with``
+        block, becomes a ConfigError with a file location."""
         self._collect(values, self._key, "")
         options: list[str] = []
         arguments: list[str] = []
@@ -373,7 +373,7 @@ class _Table:
                 raise self._error(location, f"{name} must be true or false")
             return [flag] if value else param.secondary_opts[:1]
         if isinstance(value, bool) and getattr(param, "flag_value", None) == "":
-            return [f"{flag}="] if value else []  # True gives the option without a value.
+            return [f"{flag}="] if value else []  # True acts like the option without a value.
         if name == "mode" and type(value) is int and self._document.is_octal(location, value):
             value = f"{value:03o}"
         if name == "command" and isinstance(value, str):
