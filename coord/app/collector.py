@@ -20,7 +20,8 @@ from collections.abc import Callable
 from typing import Final
 
 THRESHOLDS: Final = (2_000, 1, 2**31 - 1)
-"""A young collection is due after 2,000 new objects. A full one never starts by itself."""
+"""A young collection is due when allocations exceed deallocations by 2,000. A full one never starts
+by itself."""
 YOUNG_GENERATION: Final = 0 if (3, 14) <= sys.version_info < (3, 14, 5) else 1
 """The oldest of the young generations. Python 3.14.0 to 3.14.4 have only one young generation.
 In those versions, ``gc.collect(1)`` does an incremental step, which might skip that generation."""
@@ -35,7 +36,7 @@ CHEAP_PAUSE_S: Final = 0.015
 leak is likely."""
 CHECKS_SKIPPED: Final = 60
 LEAK_BLOCKS_MIN: Final = 4_000_000
-"""Allocated blocks, about 250 MB, below which a costly collection is not worth it."""
+"""Below this many allocated blocks (about 250 MB), a slow full collection is not worthwhile."""
 YOUNG_GARBAGE_MIN: Final = 1_000_000
 """A leak is suspected only after young collections have freed this many objects. If they find few
 cycles, a growing heap probably holds live data."""

@@ -38,14 +38,14 @@ _HIDDEN: Final = {
     "ProtectHome": ("/home", "/root"),
     "PrivateTmp": ("/tmp", "/var/tmp"),  # noqa: S108
 }
-"""The settings of a unit that hide directories from the service."""
+"""Unit settings that hide directories from the service."""
 _WRITABLE: Final = {
     "ReadWritePaths": "/",
     "StateDirectory": "/var/lib",
     "LogsDirectory": "/var/log",
     "RuntimeDirectory": "/run",
 }
-"""The settings that exempt paths from ProtectSystem=strict, each with its base directory."""
+"""Unit settings that exempt paths from ProtectSystem=strict, each with its base directory."""
 _DYNAMIC_USERS: Final = Path("/var/lib/private")
 """The data of services with systemd's DynamicUser. A service's user cannot reach this directory
 from outside the service."""
@@ -54,7 +54,7 @@ _CREATE: Final = os.W_OK | os.X_OK
 
 
 class Findings(NamedTuple):
-    """The result of ``check_access``. ``note``, if not empty, says why the files were not checked
+    """The result of ``check_access``. ``note``, if not empty, says that the files were not checked
     as the server's user."""
 
     warnings: tuple[str, ...] = ()
@@ -97,7 +97,7 @@ def _unit_of(config: Config, file: Path | None) -> dict[str, list[str]]:
 
 
 def _owner(directory: Path, *, has_unit: bool) -> Account | None:
-    """Infer which user runs the server from the data directory or the systemd unit."""
+    """Use the data directory or the systemd unit to infer the server's user."""
     for path in (directory, directory / LOCK_FILE):
         with suppress(OSError):
             if (found := path.stat()).st_uid != 0:

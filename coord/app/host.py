@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 
 
 class NodeHost:
-    """Implements ``ports.Host``. The caller starts and stops ``node`` and ``listener``."""
+    """Connects a node to the server process, as its ``ports.Host``. The caller starts and stops
+    ``node`` and ``listener``."""
 
     def __init__(
         self,
