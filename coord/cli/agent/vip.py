@@ -76,7 +76,7 @@ def vip_command(
     on another device.
 
     If coord is killed, frozen or cut off from the cluster, the addresses are by default removed
-    before another host can be elected. Only --fence-cmd covers a paused machine.
+    before another host can be elected. A paused machine keeps them, so it needs --fence-cmd.
 
     Needs Linux, and root or CAP_NET_ADMIN and CAP_NET_RAW. For IPv4, coord turns on
     net.ipv4.conf.DEV.promote_secondaries, so that removing one address leaves the others.
@@ -84,7 +84,7 @@ def vip_command(
     The commands of --on-gain, --on-loss and --on-standby run one at a time. They get
     COORD_ADDRESSES, COORD_PATH and COORD_ROLE, and COORD_TOKEN once the host has led. If the
     cluster does not answer at startup, --on-standby normally runs after the failover time. The host
-    cannot take over before that command has ended and its check has passed again.
+    cannot take over before that command has ended and the health check has passed again.
 
     \b
     Examples:

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 def drop_history_command(target: Target, revision: int | None, is_all: bool, yes: bool) -> None:
     r"""Delete the history of all znodes up to and including REVISION.
 
-    The old values can then no longer be read or reverted to, and watches cannot resume from
-    those revisions. Current znodes are not changed. History is stored in blocks, so up to 63
+    The old values can then no longer be read or reverted to, and watches cannot replay the
+    dropped changes. Current znodes are not changed. History is stored in blocks, so up to 63
     later revisions are dropped too.
 
     \b

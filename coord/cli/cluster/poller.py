@@ -70,7 +70,7 @@ def _relay_to(server: int, named: Sequence[Report]) -> Report | None:
 
 
 def _tls_ports(members: Sequence[_Member], named: Sequence[Report]) -> set[str]:
-    """The client addresses at which a plaintext request could make the server log a warning.
+    """The client addresses where plaintext could cause a warning in the server's log or status.
 
     Members are assumed to have the TLS mode of a server that answered on a Unix socket. If that
     mode is "optional", the result includes only members that can be asked through that socket.
@@ -94,9 +94,9 @@ class Poller:
 
     def __init__(self, target: Target, op: int, arguments: dict[str, Any] | None = None) -> None:
         self.has_waited = False
-        """Whether the servers in --hosts have seemed stalled in any poll, by taking over
-        ``PATIENCE_S`` to answer. The extra ``PATIENCE_S`` spent on an abandoned server does not
-        count."""
+        """Whether any poll waited longer than ``PATIENCE_S`` for the servers in --hosts, which
+        suggests a stall. If a poll gives up on slow servers after another has answered, that last
+        wait does not count."""
         self._target = target
         self._op = op
         self._arguments = arguments or {}
@@ -112,7 +112,7 @@ class Poller:
         """Addresses whose server answered the last request for its own DIAGNOSTICS or ACTIVITY
         report. They need not be asked for STATUS first."""
         self._tls_ports: set[str] = set()
-        """Addresses assumed to expect TLS although this command has none. They get no requests."""
+        """Addresses assumed to offer TLS while this command uses no TLS. They get no requests."""
 
     def close(self) -> None:
         for channel in self._channels.values():
@@ -229,7 +229,7 @@ class Poller:
             report = await self._relayed(relay, member.id, member.client)
             if report.status:
                 return report
-            # A relay also times out if its link works only one way, so ask the member directly too.
+            # A timeout can mean a frozen member or a one-way peer link, so also ask directly.
             frozen = report if report.is_frozen else None
         failed = [it for it in named if it.id == member.id and not it.status]
         if failed or not _has_address(member):
@@ -267,7 +267,7 @@ class Poller:
                 except (ConnectionLostError, UnimplementedError) as error:
                     if not idle or (isinstance(error, ConnectionLostError) and error.definite):
                         raise
-                    # Retry: the server closed an idle connection, or was restarted or downgraded.
+                    # Retry: the server may have closed the idle connection, or been downgraded.
                     return await self._request(channel, server)
         except TimeoutError:
             failure = ask.Answer.of_timeout(address, timeout_s)
@@ -292,7 +292,7 @@ class Poller:
         if not server:
             self._serving.discard(address)
         arguments = {**self._arguments, "server": server} if server else self._arguments
-        # Servers do not relay STATUS, so ask for diagnostics, which include the status.
+        # STATUS cannot name another server, so ask for diagnostics, which include the status.
         op = DIAGNOSTICS if self._op == STATUS else self._op
         sent_ms, began_s = time.time() * 1_000, time.monotonic()
         try:
