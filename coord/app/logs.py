@@ -39,7 +39,7 @@ def _time_of(record: logging.LogRecord) -> str:
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object per line. Do not name an ``extra`` field after one of the fixed members."""
+    """Formats a record as one line of JSON. ``extra`` must not reuse a key such as "time"."""
 
     def __init__(self, node: int) -> None:
         super().__init__()

@@ -1,7 +1,7 @@
-"""Replies to a client whose certificate is found to be revoked after the TLS handshake.
+"""Replies to a new client that completes the TLS handshake with a revoked certificate.
 
 OpenSSL can no longer send an alert by then, so HTTP and four-letter-word clients get a reply in
-their protocol. Other clients get a plaintext certificate_revoked alert.
+their protocol. For other clients, the acceptor writes a certificate_revoked alert in plaintext.
 """
 
 from __future__ import annotations

@@ -85,7 +85,7 @@ class RevocationFiles:
             log.warning("%s", text)
 
     def save(self) -> None:
-        """Copy the lists in force to the data directory. ``status`` reports a failure."""
+        """Copy the lists in force to the data directory. A failure shows in ``status``."""
         if self.revoked is self._saved:
             return
         try:

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from coord.raft.types import Membership
 
 CHECK_MS_MIN: Final = UPKEEP_MS - TICK_MS // 2
-"""The shortest interval between checks. It is just under an idle server's timer interval, so that a
-check is due even if the timer fires slightly early."""
+"""The shortest interval between checks. It is just under UPKEEP_MS, so that the next upkeep timer
+triggers a check even if the previous one ran slightly late."""
 PATIENCE_MS: Final = 1_000
 """The minimum delay before logging a lost quorum, a silent follower, or this server's lag."""
 STARTUP_MS: Final = 5_000
@@ -209,7 +209,7 @@ class _ClusterLog:
 
     def _check_lag(self, now_ms: int) -> None:
         lag = self._node.lag()
-        # A new server's wait for its first snapshot is a problem only if nothing arrives.
+        # A new server's wait for its first snapshot counts as lag only if progress stalls.
         is_joining = not self._node.store.machine.applied_index and not lag.is_stalled
         if lag.is_caught_up:
             self._behind.update(now_ms, "")
@@ -246,7 +246,7 @@ class _ClusterLog:
             peer.lost.update(now_ms, cause, 0 if peer.was_linked else STARTUP_MS, peer=peer_id)
         elif progress is None and peer.lost.logged_cause == _SILENT:
             peer.lost.forget()  # Only a leader can see a peer's silence end.
-        elif peer_id not in self._faulty:  # LinkLog reports the peers in ``_faulty``.
+        elif peer_id not in self._faulty:  # LinkLog reports failing connections.
             if not peer.was_linked and not peer.lost.logged_cause:
                 peer.lost.forget()  # Waiting for the peer to start does not count as silence.
             peer.was_linked = True
@@ -298,7 +298,7 @@ class _ClusterLog:
             return f"leader {leader} does not confirm heartbeats" if is_cut_off else ""
         voters = [member.id for member in node.raft.membership.voters]
         if not voters:
-            return ""  # This server is waiting to be added, so it has lost no quorum.
+            return ""  # This server has not joined yet, so it has lost no quorum.
         lost = [
             it for it in voters if it in self._faulty or (it != node.id and not node.is_linked(it))
         ]

@@ -13,7 +13,7 @@ from coord.model.text import printable
 MICROSECONDS: Final = 1_000_000
 STATUS_INTERVAL_S: Final = 1.0
 _STATUS_CHARS_MAX: Final = 1_000
-"""systemd ignores a message of more than 4,096 bytes."""
+"""systemd ignores a message over 4,096 bytes, and a character can take four."""
 
 
 class Notifier:
