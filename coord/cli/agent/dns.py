@@ -63,5 +63,5 @@ def dns_command(**options: Any) -> Task:
       dig @127.0.0.1 -p 8600 web.service.coord SRV
     """
     settings = task.DnsSettings(**options)
-    # Claim the port on all addresses, because a wildcard address conflicts with others.
+    # A claim names just the port, because a wildcard address conflicts with specific addresses.
     return Task(task.run, settings, frozenset(f"port {port}" for _, port in settings.endpoints))

@@ -87,8 +87,8 @@ def _role_task(commands: dict[str, str | None], values: dict[str, Any]) -> Task:
 def handover_command(target: context.Target, path: str, to: str | None, wait_s: float) -> None:
     r"""Ask the `coord vip` or `coord elect` that leads at PATH to hand over.
 
-    The leader stops its address, command or resource, and a waiting candidate is elected.
-    Nothing changes if no healthy candidate is waiting.
+    The leader removes its addresses or stops its command or resource, and a waiting candidate is
+    elected. Nothing changes if no healthy candidate is waiting.
 
     \b
     Example:

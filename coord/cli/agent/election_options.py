@@ -1,4 +1,4 @@
-"""The options that ``coord lock``, ``coord elect``, ``coord vip`` and their tasks share."""
+"""Options for ``coord lock``, ``coord elect``, ``coord vip`` and the agent's election tasks."""
 
 from __future__ import annotations
 

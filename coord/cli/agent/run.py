@@ -207,7 +207,7 @@ class _Agent:
         return may_lack_credentials or not self._config.is_complete
 
     async def _adopt(self, new: config.Config, arrived: Signals, *, background: bool) -> None:
-        """Switch to ``new``, connecting anew if needed. A failed connection changes nothing.
+        """Switch to ``new``, connecting anew if needed. If this raises, nothing has changed.
 
         Call :meth:`_apply` before the next await, or the old connection will close while tasks
         still use it.

@@ -32,7 +32,7 @@ class TaskCommand(click.Command):
     """A command whose function turns its options into a Task, without running it.
 
     The class adds the connection options and runs the task. ``coord agent`` calls the same
-    function, so the keys in its file are the command's options.
+    function to build the tasks in its configuration file.
     """
 
     reads_files = False
@@ -58,7 +58,7 @@ class TaskCommand(click.Command):
 
 
 def run_task(target: context.Target, task: Task, rebuild: Callable[[], Task] | None = None) -> None:
-    """Run ``task`` until it ends or a signal stops it, and exit with the code that it returns.
+    """Run ``task`` until it ends or is stopped, and exit with the code that it returns.
 
     SIGHUP calls ``rebuild``, if given, to reread the task's files. The task keeps running, unless
     the terminal has closed.
@@ -135,9 +135,9 @@ async def _reload(old: Task, rebuild: Callable[[], Task], report: Report) -> Tas
 
 
 def export_connection(target: context.Target) -> None:
-    """Offer ``target`` to tasks started from now on, for child processes and extra sessions."""
+    """Make tasks started from now on use ``target`` for child processes and extra sessions."""
     variables = {"COORD_HOSTS": target.hosts, **tls.environment_of(target.tls)}
-    # Do not pass on a pipe, because this process has already consumed its contents.
+    # Omit an auth file that is a pipe, because this process has already consumed its contents.
     if target.auth_file is not None and target.auth_file.is_file():
         variables["COORD_AUTH_FILE"] = str(target.auth_file.absolute())
     _ = CONNECTION_VARIABLES.set(variables)

@@ -153,7 +153,7 @@ def _covered(state: ServiceState, drain_name: str) -> list[Instance]:
 
 
 def _find(state: ServiceState, text: str, *, force: bool = False) -> str:
-    """Resolve the argument to an id or ``@HOST:PORT``."""
+    """Resolve the user's ``text`` to an instance id or ``@HOST:PORT``."""
     if text.startswith(BY_ADDRESS):
         text = checked_drain_name(text)
     found = find_drain_name(text, {it.id: it.endpoint for it in state.instances}, state.drained)
@@ -175,8 +175,8 @@ def drain_command(target: context.Target, name: str, instance: str, root: str, f
     instances share a HOST:PORT, the @ is implied, unless HOST:PORT is also an id.
 
     The instance keeps running. It stays drained, also after a restart, until undrain. With --force,
-    the command also removes an instance that has lost its session but is still listed in DNS,
-    templates and views.
+    the command also removes an instance that has lost its session but that consumers, such as DNS
+    and templates, still list.
     """
 
     async def change(client: Client) -> tuple[str, ServiceState]:
