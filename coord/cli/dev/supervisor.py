@@ -50,8 +50,8 @@ class Running:
     """Whether the supervisor has told the current process to stop."""
     wanted: asyncio.Event = field(default_factory=asyncio.Event)
     unwanted: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set by ``stop_nodes``, or by an exit while restarts are off. Always the opposite of
-    ``wanted``."""
+    """Set while the server should stay stopped: after ``stop_nodes``, or an exit while restarts are
+    off. It is the opposite of ``wanted``."""
 
     def want(self, yes: bool) -> None:
         now, before = (self.wanted, self.unwanted) if yes else (self.unwanted, self.wanted)

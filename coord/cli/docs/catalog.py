@@ -68,6 +68,6 @@ def names(root: Path) -> dict[str, str]:
 
 
 def normalized(name: str) -> str:
-    """Strip the prefix, anchor, punctuation and suffix from a name copied from a text or link."""
+    """Convert a path, which may be copied from a sentence or link, to the form used for lookup."""
     path = name.rpartition(f"{SHARE}/")[2].partition("#")[0].strip("./,;:()").lower()
     return path.removesuffix(".md").removesuffix("/readme")

@@ -182,7 +182,7 @@ async def work(client: Client, target: Target, job: Job) -> int:
                 if isinstance(hold, int):
                     return hold
                 hold.defer_release()
-                hold.log_as("")  # Silence the client's log: ``_run`` reports a lost lock.
+                hold.log_as("")  # Disable the lost-lock warning: ``_run`` prints its own.
                 leaving = asyncio.create_task(_wait_step_down(client, job, hold, health))
                 arrived.passes_hangup = True
                 try:
