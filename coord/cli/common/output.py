@@ -1,7 +1,7 @@
 """Print results as JSON lines, tables or coloured text.
 
-Except for ``raw_value``, these functions escape all control characters. Use ``click.echo`` only for
-escaped text.
+Except for ``raw_value``, the printing functions escape control characters. Use ``click.echo``
+only for escaped text.
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ def json_line(value: object, *, err: bool = False) -> None:
 def json_bytes(value: object, **options: Any) -> bytes:
     """Encode ``value`` as one line of JSON in UTF-8.
 
-    On Windows, or if standard output is not UTF-8, non-ASCII characters are escaped. The reader
-    (PowerShell, for example) may decode the line with another encoding.
+    On Windows, or if standard output is not UTF-8, non-ASCII characters are escaped, because the
+    reader (PowerShell, for example) may decode the line with another encoding.
     """
     is_utf8 = os.name != "nt" and getattr(sys.stdout, "encoding", None) == "utf-8"
     return (printable_json if is_utf8 else json.dumps)(value, **options).encode()

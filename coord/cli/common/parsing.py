@@ -1,6 +1,6 @@
 """Check command lines for arguments that click would silently drop or misread.
 
-A clear mistake is rejected. One that may be intentional only gets a warning.
+A clear mistake is rejected. A possible mistake only gets a warning.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MAY_BE_EMPTY: Final = frozenset({
     "--check-tcp", "--config-id", "--description", "--dial", "--host", "--identity",
     "--metrics-listen", "--ocf-instance", "--offer", "--reload", "--state-file",
 })  # fmt: skip
-"""Optional parameters that accept an empty value. It may be data, or mean "none" or "default"."""
+"""Optional parameters whose empty value needs no warning: it is data, "none" or "default"."""
 
 
 class _Given(NamedTuple):
@@ -107,8 +107,8 @@ def _is_long(word: str, options: dict[str, click.Option]) -> bool:
 
 
 def _options_in(ctx: click.Context, args: list[str]) -> Iterator[_Given]:
-    """Yield each use of an option, up to ``--`` or an unknown flag. Click's parser reports neither
-    positions nor repeats."""
+    """Yield each use of an option, up to ``--`` or an unknown flag. Click's parser keeps only the
+    last value of most options."""
     options, words = _options_by_flag(ctx), deque(args)
     arguments: list[str] = []
     while words and (ctx.allow_interspersed_args or not arguments):

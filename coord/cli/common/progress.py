@@ -64,7 +64,7 @@ class Progress:
                 self._is_showing = self._is_terminal
 
     def note(self, text: str) -> None:
-        """Print a permanent line."""
+        """Print a line that later updates do not overwrite."""
         with self._lock:
             self.clear()
             if not self._is_quiet:

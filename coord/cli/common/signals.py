@@ -22,7 +22,7 @@ def _is_nohup(number: signal.Signals) -> bool:
 
 class Signals(asyncio.Queue[int]):
     has_stop = False
-    """Whether SIGINT or SIGTERM has ever arrived. SIGHUP does not count, as it may mean reload."""
+    """Whether SIGINT or SIGTERM was ever queued. SIGHUP does not count, as it may mean reload."""
 
     passes_hangup = False
     """Whether SIGHUP is forwarded to a child, which decides whether to outlive its terminal."""

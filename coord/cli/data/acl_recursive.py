@@ -67,7 +67,8 @@ class _Survey:
     skipped: dict[str, str] = field(default_factory=dict)
     unchanged: int = 0
     keeps_access: bool = True
-    """Whether the user keeps READ and ADMIN under the new ACL. An undo needs both."""
+    """Whether the user, ignoring roles, has READ and ADMIN under the new ACL. An undo needs
+    both."""
 
     def skipped_for(self, *reasons: str) -> list[str]:
         return sorted(path for path, reason in self.skipped.items() if reason in reasons)
@@ -140,7 +141,7 @@ def _check_exclusions(scope: Scope, acl: tuple[Acl, ...], survey: _Survey) -> No
 
 
 async def _survey(scope: Scope, acl: tuple[Acl, ...], client: Client) -> _Survey:
-    await client.get_acl(scope.path)  # Fail if the subtree's root is missing or unreadable.
+    await client.get_acl(scope.path)  # Fail if the ACL of the subtree's root cannot be read.
     callers = _callers(scope.target, await client.who_am_i())
     stored = [_resolved(acl, who) for who in callers]
     survey = _Survey()
@@ -197,7 +198,7 @@ def _callers(target: Target, names: list[Identity]) -> list[tuple[Identity, ...]
 
 
 def _resolved(acl: tuple[Acl, ...], who: tuple[Identity, ...]) -> tuple[Acl, ...]:
-    """The ACL as the server stores it. Raises InvalidAclError."""
+    """Return ``acl`` with ``auth`` entries expanded, as the server does. Raises InvalidAclError."""
     own = [it for it in who if it[0] in PERSONAL]
     entries: list[Acl] = []
     for permissions, scheme, name in acl:
