@@ -1,4 +1,4 @@
-"""Parse the operations of ``coord txn``: one per line, quoted as ``txn_words`` describes."""
+"""Parse the operations of ``coord txn``, one per input line or command-line argument."""
 
 from __future__ import annotations
 

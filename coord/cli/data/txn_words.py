@@ -1,9 +1,9 @@
-r"""Split an operation of ``coord txn`` into words, without changing a value unnoticed.
+r"""Split an operation of ``coord txn`` into words, following shell quoting rules.
 
 A shell removes quotes and backslashes, which turns {"a":"b"} into {a:b} and C:\dir into C:dir.
 This module does the same, because existing scripts rely on it. However, a value that is a JSON
-object or array is kept as written. A value that looks like JSON is refused if it would lose quotes
-and end up invalid.
+object or array is kept as written. A badly quoted value that looks like JSON is refused if it would
+lose quotes and end up invalid.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _ESCAPED: Final = re.compile(r"""(?:[^'"\\]|\\[][\s!"#$&'()*,;<=>?\\^`{|}~])+"""
 """Matches typical output of printf %q: no bare quotes, and backslashes only where a shell could
 need them."""
 _APOSTROPHES: Final = re.compile(r"""[^'"]*\w'\w[^']*\s[^']*\w'\w""")
-"""Matches apostrophes that would make a shell join two words, as in "/o'brien it's"."""
+"""Matches apostrophes that would make a shell join two words, as in ``/o'brien it's``."""
 _BRACKETED: Final = re.compile(r"""[{[].*|"[{[].*[]}]\"""", re.DOTALL)
 """Matches a word that looks like JSON, even inside double quotes with unescaped inner quotes."""
 _JSON: Final = json.JSONDecoder(strict=False, parse_int=str)

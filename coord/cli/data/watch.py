@@ -65,8 +65,8 @@ def watch_command(
 ) -> None:
     r"""Print changes to the znode at PATH and its list of children, until interrupted.
 
-    After a reconnect or leader change, the watch resumes where it left off. If those changes are
-    no longer kept, it lists the current state.
+    After a reconnect or leader change, the watch resumes where it left off. If the missed changes
+    are no longer kept, it lists the current state.
 
     \b
     Examples:

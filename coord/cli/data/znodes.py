@@ -270,8 +270,8 @@ def delete_command(target: Target, path: str, version: int, recursive: bool, for
 def sync_command(target: Target, path: str) -> None:
     r"""Wait until the connected server has caught up with the leader.
 
-    Afterwards, reads at any level on that server see every write that was acknowledged before this
-    command started.
+    Afterwards, reads on that server, at any consistency level, see every write that was
+    acknowledged before this command started.
 
     \b
     Example:

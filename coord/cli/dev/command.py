@@ -131,7 +131,7 @@ async def _supervise(layout: Layout, *, restart: bool, as_json: bool) -> bool:
 
     def report(event: dict[str, Any]) -> None:
         if not announced.is_set():
-            return  # If a server exits during startup, the command fails with its own error.
+            return  # During startup, a server's exit is reported as an error instead.
         if as_json:
             output.json_line(event)
         else:

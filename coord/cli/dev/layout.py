@@ -19,7 +19,7 @@ PEER_PORT_OFFSET: Final = 100
 HTTP_PORT_OFFSET: Final = 200
 TLS_PORT_OFFSET: Final = 300
 PORTS_APART: Final = 100
-"""The gap between the client, peer and HTTP port ranges. Server ids must stay below it."""
+"""The offset between the client, peer and HTTP port ranges. Server ids must stay below it."""
 NODES_MAX: Final = 9
 OBSERVERS_MAX: Final = 9
 SERVERS_MAX: Final = NODES_MAX + OBSERVERS_MAX

@@ -13,7 +13,7 @@ from coord.cli.dev.layout import SERVERS_MAX, remembered_nodes
 from coord.model.errors import ConfigError
 
 ANSWER_WITHIN_S: Final = 30.0
-"""The timeout for a reply. The supervisor kills a hung server much sooner."""
+"""The timeout for the supervisor's reply. It is much longer than a server is given to stop."""
 
 _numbers: Final = click.argument(
     "numbers", metavar="N…", nargs=-1, required=True, type=click.IntRange(1, SERVERS_MAX)

@@ -12,7 +12,7 @@ from coord.model.errors import ConfigError
 
 
 def check_settings(layout: Layout) -> None:
-    """Raise ConfigError for settings that are invalid or that `coord dev` manages.
+    """Raise ConfigError for invalid settings, or if ``--set`` names one that `coord dev` manages.
 
     The servers inherit the environment, so its COORD_ variables and COORD_CONFIG are checked too.
     """
