@@ -110,7 +110,7 @@ def _refusals(scope: Scope, plan: Plan) -> Iterator[str]:
     if plan.locked_out and not scope.options.allow_lockout:
         paths = _listed(scope, plan.locked_out)
         yield f"you would be locked out of {paths}; --allow-lockout accepts this"
-    # Refuse znodes that would be skipped or partly written (a "change" with a ``reason``).
+    # Find the znodes that would be skipped or partly written (a "change" with a ``reason``).
     incomplete = (it for it in plan.items if it.reason and it.action in {"skip", "change"})
     if blocked := [it for it in incomplete if not _is_untouched(it)]:
         paths = _listed(scope, [it.path for it in blocked])
@@ -260,7 +260,7 @@ class _Revert:
             yield f"  {self.scope.command('--to', str(source.before_deletes))}"
 
     def _exposures(self, will_ask: bool) -> Iterator[str]:
-        """Yield notes on the access that the plan would widen, and advice on how to avoid that."""
+        """Yield notes on znodes that the plan makes or leaves too open, and how to avoid that."""
         scope = self.scope
         exposures = sorted(self.plan.exposures, key=lambda it: (it.is_warning, str(it.protect)))
         for protect, group in groupby(exposures, lambda it: it.protect):
@@ -315,7 +315,7 @@ class _Revert:
             self.scope.progress.progress(f"of {total:,} operations applied", done)
 
     async def _check_unchanged(self, client: Client) -> None:
-        """Raise CompareError if a planned znode has changed, rather than fail halfway through.
+        """Raise CompareError if a znode to be written has changed, rather than fail halfway.
 
         If the user lacks ADMIN on a znode to be deleted, only this check detects a change of its
         ACL.

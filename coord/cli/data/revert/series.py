@@ -91,7 +91,7 @@ def _survey(
 
 
 def _may_be_backup(file: Path) -> bool:
-    """Whether ``file`` looks like a backup. Unfinished downloads are hidden or end in .partial."""
+    """Whether ``file`` looks like a finished backup. Hidden and .partial files do not count."""
     if file.name.startswith(".") or file.suffix == ".partial" or not file.is_file():
         return False
     has_name = _BACKUP_NAME.search(file.name) is not None

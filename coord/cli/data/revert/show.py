@@ -184,7 +184,7 @@ def _excerpts(lines: list[str]) -> Iterator[str]:
 
 
 def _changed_parts(text: str, other: str) -> str:
-    """``text`` without the long stretches that ``other`` has too, in the same order."""
+    """Shorten ``text`` to the places where it differs from ``other``, with some context."""
     shown, context = "", _CONTEXT_CHARACTERS
     for _ in range(_CHANGES_IN_LINE_MAX):
         if text == other or not text:

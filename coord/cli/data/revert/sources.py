@@ -59,7 +59,8 @@ class Options:
 
     @property
     def keep(self) -> Reason | None:
-        """The reason shown for keeping a znode that the source lacks. None with ``--delete``."""
+        """The reason shown for keeping a znode that a readable export or the source of a copy
+        lacks. None with ``--delete``."""
         return None if self.delete else Reason.NOT_IN_SOURCE
 
     def words(self) -> list[str]:
