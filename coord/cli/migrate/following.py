@@ -19,7 +19,7 @@ from coord.model.errors import ConnectionLostError
 _PAUSE_S_MIN: Final = 1.0
 _PAUSE_S_MAX: Final = 3.0
 """The longest pause between scans. No pings are sent during a pause, so the pause must be shorter
-than ZooKeeper's default minimum session timeout."""
+than ZooKeeper's default minimum session timeout of 4 seconds."""
 
 
 def follow(source: Ensemble, scope: Scope, staging: Staging, reporter: Reporter) -> Scanned:

@@ -14,7 +14,8 @@ from coord.store.engine.durability import sync_directory
 
 @contextmanager
 def replacing(path: Path) -> Iterator[BinaryIO]:
-    """Replace the file atomically. It is owner-only, because znode ACLs do not protect a file."""
+    """Yield a file that atomically replaces ``path``. Only its owner can read it, because znode
+    ACLs do not protect a file."""
     with tempfile.TemporaryDirectory(prefix=".coord-tmp-", dir=path.parent) as temporary:
         draft = Path(temporary, path.name)
         draft.touch(mode=0o600)

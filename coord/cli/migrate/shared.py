@@ -1,4 +1,4 @@
-"""Options, progress output and steps that the migration commands share."""
+"""Options and steps that the migration commands share."""
 
 from __future__ import annotations
 

@@ -69,7 +69,8 @@ class _Mirror:
                 if str(error) != reported:
                     output.note(f"{error} (retrying)")
                 has_failed, reported = True, str(error)
-            with contextlib.suppress(TimeoutError, OSError):  # The next pass reports an OSError.
+            # If an OSError persists, the next pass reports it.
+            with contextlib.suppress(TimeoutError, OSError):
                 async with asyncio.timeout(RETRY_S if has_failed else None):
                     await first_of(self.transfer.wait_changed(), hangup.wait())
 
@@ -180,8 +181,8 @@ def _options(function: Callable[..., None]) -> Callable[..., None]:
 def mirror_group() -> None:
     """Copy files between a directory and a subtree, once or continuously.
 
-    On SIGHUP, both sides are compared again. A --reload command that fails is retried every 5
-    seconds; with --once, its exit code is returned.
+    A continuous copy compares both sides again on SIGHUP, and retries a failed --reload command
+    every 5 seconds. With --once, that command's exit code is returned.
     """
 
 
@@ -226,8 +227,8 @@ def pull_command(target: Target, /, directory: str, **options: Any) -> None:
     r"""Copy the znodes below PATH to files in DIR.
 
     Keeps copying changes until interrupted. A znode with children becomes a directory. Without
-    --in-place, each file is replaced atomically. Symbolic links inside DIR are never followed. The
-    value of a znode with children, unreadable znodes and /zookeeper are not copied.
+    --in-place, each file is replaced atomically. Symbolic links inside DIR are never followed.
+    Unreadable znodes, /zookeeper and the values of znodes with children are not copied.
 
     \b
     Example:

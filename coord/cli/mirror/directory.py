@@ -78,7 +78,7 @@ class Directory:
         names_at: dict[str, str],
         volumes: dict[str, str] | None,
     ) -> dict[str, bytes | Special]:
-        """Return the entries, and fill ``names_at`` with their names by path on disk.
+        """Return the entries. ``names_at`` is filled to map paths on disk to entry names.
 
         If ``volumes`` is given, a Kubernetes volume is read from the subdirectory that holds its
         current version. ``volumes`` then maps the volume's path to that subdirectory's name.
@@ -112,7 +112,7 @@ class Directory:
         return found
 
     def scan_source(self) -> Files:
-        """Like :meth:`scan`, but as a program that reads the files sees them.
+        """List and read the entries for a push.
 
         A link to a scanned file counts as that file. All files of a Kubernetes volume come from the
         same version.

@@ -1,4 +1,4 @@
-"""How ``coord mirror pull`` and ``coord render`` write files."""
+"""Options for how ``coord mirror pull`` and ``coord render`` write files."""
 
 from __future__ import annotations
 

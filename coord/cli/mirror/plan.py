@@ -22,7 +22,8 @@ FILE_NAME_BYTES_MAX: Final = 255
 
 
 class Special(Enum):
-    """What a scan returns in place of contents. OTHER can also be an unwanted regular file."""
+    """What a scan returns in place of contents. OTHER also covers regular files that it was not
+    asked to read."""
 
     DIRECTORY = "a directory"
     OVERSIZED = "a file"
@@ -80,8 +81,8 @@ def check_patterns(
     """Report exclude patterns that were mistakenly written as full paths.
 
     A pattern is reported if it starts with one of ``roots``, the paths of the two sides, and
-    matches none of the entries in ``names``. The report is normally a problem if the plan changes
-    an entry that the pattern was meant to protect. Otherwise it is a warning.
+    matches none of the entries in ``names``. If ``plan`` would harm an entry that the pattern was
+    meant to protect, the report goes in its ``problems``, otherwise in its ``warnings``.
     """
     prefixes = [f"{root}/" for root in roots if root]
     for pattern in patterns:
@@ -91,7 +92,7 @@ def check_patterns(
             continue
         meant = "/" + path.removeprefix(prefix)
         actions = {step.action for step in plan.steps if is_excluded(step.name, [meant])}
-        # If the root /app contains /app/app, the pattern may be right, so refuse only deletions.
+        # If the root /app contains /app/app, a pattern /app/x may be right: refuse only deletions.
         is_nested = "/" + prefix.strip("/") in names
         is_harmful = "delete" in actions if is_nested else bool(actions)
         (plan.problems if is_harmful else plan.warnings).append(
