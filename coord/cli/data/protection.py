@@ -1,4 +1,4 @@
-"""Warn before a write leaves a znode more open than its parent, and copy the parent's ACL.
+"""Warn before leaving a new znode more open than its parent, and offer the parent's ACL.
 
 An ACL covers only its own znode, and a new znode is open by default. The user is prompted if
 possible. Otherwise the write proceeds with a warning.
@@ -87,7 +87,7 @@ class Caller(NamedTuple):
 
 
 async def read_source(target: Target, client: Client, server_path: str) -> Source:
-    """Raises NoNodeError."""
+    """Read a znode's ACL. Raises NoNodeError."""
     is_above = len(server_path) < len(client.server_path("/"))
     name = f"{server_path} (above the chroot)" if is_above else client.client_path(server_path)
     try:
@@ -156,9 +156,9 @@ def can_ask(target: Target) -> bool:
     if target.as_json or not all(it and it.isatty() for it in streams):
         return False
     # A command in a script may have a terminal too. So require that this process leads the
-    # foreground process group, as a command typed at a shell does. It must not lead the session,
-    # as it does under `docker exec -t` or `ssh -t`, where often nobody can answer. Windows has no
-    # equivalent test.
+    # foreground process group, as a command typed at a shell does. It must not lead the POSIX
+    # session, as it does under `docker exec -t` or `ssh -t`, where often nobody can answer. Windows
+    # has no equivalent test.
     try:
         return sys.platform != "win32" and (
             os.tcgetpgrp(sys.stdin.fileno()) == os.getpid() != os.getsid(0)

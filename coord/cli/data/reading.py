@@ -27,10 +27,10 @@ def call(target: Target, level: ReadLevel, body: Callable[[Client], Awaitable[T]
 
 
 async def _without_session(target: Target) -> Target:
-    """Return a copy of ``target`` that uses no session, or ``target`` if no cluster member answers.
+    """Return a copy of ``target`` that uses no session, or ``target`` if that is not possible.
 
-    Raises ConfigError if the servers belong to different clusters. A client without a session does
-    not check that itself.
+    Raises OperationTimeoutError if no server is reached in time, and ConfigError if the servers
+    belong to different clusters, which a client without a session does not check.
     """
     from coord.cli.common import ask
     from coord.health import diagnosis, status_views
