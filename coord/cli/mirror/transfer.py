@@ -33,7 +33,7 @@ OPERATION_BYTES: Final = 128
 ACL_ENTRY_BYTES: Final = 16
 """An upper bound on an encoded ACL entry, apart from its id."""
 INHERIT: Final = (Acl(READ | WRITE, inherit_rules.SCHEME, inherit_rules.CALLER),)
-"""Asks the server for the parent's ACL, plus READ and WRITE for later updates."""
+"""Makes the server copy the parent's ACL and grant this client READ and WRITE for later updates."""
 _BY_SERVER: Final = (INHERIT, (EXACT_COPY,))
 
 Acls = dict[str, tuple[Acl, ...]]
@@ -140,7 +140,7 @@ class Push(Transfer):
         inherit: bool,
         hosts: str,
     ) -> None:
-        """``inherit`` is --inherit-acl: an anonymous client copies the parent's ACL exactly."""
+        """``inherit`` (--inherit-acl) makes an anonymous client copy the parent's ACL exactly."""
         super().__init__(client, cache, directory, options)
         self._warn = warn
         self._inherit = inherit

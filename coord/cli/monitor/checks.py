@@ -71,7 +71,7 @@ Check = Callable[[Sequence[Report]], Results]
 
 
 def examine(reports: Sequence[Report], skipped: Sequence[str] = ()) -> dict[str, list[Result]]:
-    """The results by check, worst first. Equal results of several servers are merged."""
+    """Return each check's results, worst first. Equal results of several servers are merged."""
     found = {}
     for name, check in CHECKS.items():
         if name in skipped:
@@ -267,8 +267,8 @@ def _unreported_settings(told: Mapping[int, Diagnostics]) -> Results:
 
 
 def _clocks(reports: Sequence[Report]) -> Results:
-    """Compare the clocks. Each server read its clock during a request, so the round trip bounds its
-    offset from this host's."""
+    """Compare the clocks. Each server read its clock during a request, so its offset from this host
+    is known to within the round-trip time."""
     yield from (_missing(report) for report in reports if report.id and not report.details)
     upper = {it.id: it.diagnostics["wall_ms"] - it.sent_ms for it in reports if it.details}
     lower = {it.id: upper[it.id] - it.round_trip_ms for it in reports if it.details}

@@ -104,7 +104,7 @@ async def _collect(target: Target, opener: Opener | None) -> list[Report]:
         reports = await poll_past_stall(poller, poller.poll, target.timeout_s)
         if opener and any(map(checks.lacks_log_writes, reports)) and checks.health(reports).serving:
             await _write_to_log(target, opener, reports)
-        # Poll again: the time to connect and log in made the first clock offsets imprecise. Asking
+        # Poll again: connecting and logging in may have distorted the first clock offsets. Asking
         # all servers at once also makes their log positions comparable.
         return list(await asyncio.gather(*map(poller.again, reports)))
 

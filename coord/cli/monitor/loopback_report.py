@@ -12,7 +12,7 @@ _REMEDY: Final = (
     " see docs/operations/access-control.md"
 )
 _USUAL: Final = ("127.0.0.1", "::1")
-"""The source addresses of local programs, unless they choose another, as a mesh sidecar does."""
+"""The default source addresses of loopback connections. A service mesh sidecar may use another."""
 
 
 def describe(report: Report) -> tuple[str, str]:

@@ -17,7 +17,7 @@ HISTOGRAMS: Final[dict[str, _HistogramKey]] = {
     "read": "read_latency", "write": "write_latency", "disk": "log_writes", "loop": "loop_lag"
 }  # fmt: skip
 Frame = dict[str, Any]
-"""One update or one of its rows, as ``--json`` prints it. Unknown figures are None."""
+"""The data of one screen or one row, as ``--json`` prints it. Unknown figures are None."""
 
 
 def frame_of(before: Sequence[Report], now: Sequence[Report], wall_ms: int) -> Frame:

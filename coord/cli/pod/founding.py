@@ -23,8 +23,8 @@ class Declared:
     zookeeper: str = ""
     args: tuple[str, ...] = ()
     exists: bool = False
-    """The operator's statement that a cluster exists. Unlike the state ConfigMap, this outlives the
-    namespace."""
+    """Whether the operator declares that a cluster exists. Unlike the state ConfigMap, the
+    operator's values file survives the namespace's deletion."""
 
     @classmethod
     def of(cls, values: Mapping[str, Any]) -> Declared:
