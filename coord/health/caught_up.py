@@ -10,7 +10,7 @@ from coord.health.lag import NO_DATA, Lag, entries_text
 from coord.health.status_views import TROUBLESHOOTING, MemberView, NodeView
 
 CONFIRM_S: Final = 0.5
-"""The pause between the two rounds of answers that ``unconfirmed_commit`` may ask for."""
+"""The pause before a second round of status requests, which shows whether followers advance."""
 
 
 def unconfirmed_commit(views: Sequence[NodeView]) -> int | None:
@@ -33,7 +33,7 @@ def _earlier_commit(up: Sequence[NodeView]) -> int:
 
 
 def _commit_for(view: NodeView, up: Sequence[NodeView]) -> int:
-    """The index that a server must have applied if it does not measure its lag.
+    """The index that a server must have applied to count as caught up, if it reports no lag value.
 
     Normally, the commit index of a moment ago is enough. A server that has just restarted needs the
     current one, because reaching the older index does not prove any progress since the restart.
@@ -89,8 +89,8 @@ def holding_up_writes(voting: Sequence[NodeView], majority: int) -> dict[int, st
 
     ``voting`` are the voters that answered and have data. Lagging voters can elect a leader and yet
     keep it from committing. A leader answers ReadIndex requests only after committing an entry of
-    its own term. A recent answer thus suggests that writes commit, and then only voters that have
-    stopped advancing are blamed.
+    its own term. If a voter recently got such an answer, writes probably commit, so only voters
+    that have stopped advancing are blamed.
     """
     lags = [view.lag for view in voting if view.lag]
     if len(voting) < majority or not lags:

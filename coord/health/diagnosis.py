@@ -107,7 +107,7 @@ def diagnose(views: Sequence[NodeView], *, believe_links: bool = False) -> Diagn
 
 def _with_refused_clients(found: Diagnosis, up: Sequence[NodeView]) -> Diagnosis:
     """Report ready servers that refuse clients. They count for the quorum, but could not take over
-    the clients of a server that stops. Unready servers already have a finding."""
+    the clients of a server that stops. An unready member already makes the cluster unhealthy."""
     refusing = sorted(found.ready.intersection(it for view in up for it in view.refusing))
     if not refusing:
         return found
@@ -348,7 +348,7 @@ def _one_cluster(
 ) -> Diagnosis:
     members = members_of(views)
     voters = [member.id for member in members if member.voter]
-    # A server that knows no members has no data, so it does not count.
+    # A server that knows no members cannot vote, even if it has a voter's id.
     voting = [view for view in up if view.id in voters and view.members]
     leader = _leader(voting) if voting else 0
     hidden = hidden_members(views, voting, leader) if believe_links else set()

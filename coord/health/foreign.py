@@ -37,7 +37,7 @@ class Sightings:
         self._seen_s[peer] = now_s
 
     def forget(self, address: str) -> None:
-        """Forget the server at ``address``, which has left the other cluster."""
+        """Forget any server recorded at ``address``, because a peer there was just admitted."""
         self._seen_s = {it: at_s for it, at_s in self._seen_s.items() if it.address != address}
 
     def recent(self, now_s: float) -> list[ForeignPeer]:
