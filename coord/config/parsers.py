@@ -1,4 +1,4 @@
-"""Parsers for the raw values of settings. They raise ValueError, and the caller adds the key and
+"""Parsers for the raw values of settings. They raise ValueError, and the loader adds the key and
 origin to its message."""
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ def optional_path(raw: Any) -> str:
 
 
 def names(raw: Any) -> tuple[str, ...]:
-    """Parse a list or comma-separated text into distinct, lower-case host names."""
+    """Parse a list or comma-separated text into distinct, lower-case items, such as host names."""
     found = raw.split(",") if isinstance(raw, str) else raw
     if not isinstance(found, list | tuple):
         raise ValueError("must be text such as 'a.example,b.example', or a list")

@@ -46,7 +46,7 @@ class UpgradeSection:
 
 @dataclass(frozen=True, slots=True)
 class PeersSection:
-    """``dial`` overrides advertised addresses, by server id."""
+    """``dial`` maps a peer's server id to an address to use instead of its advertised one."""
 
     dial: Mapping[int, str]
     insecure: bool

@@ -488,7 +488,7 @@ class _Translator:
             )
         if schemes:
             self._settings["auth.required"] = True
-            # The import's --admin option works for DIGEST-MD5 users, but not for Kerberos.
+            # The --admin option of `coord import` works for DIGEST-MD5 users, but not for Kerberos.
             first = "" if local.keytab else "pass `--jaas FILE --admin NAME` to the import, or "
             self._notes.append(
                 f"clients must log in: to create the first administrator, {first}set"
