@@ -29,7 +29,7 @@ SLACK_MS: Final = 2_000
 writes or one long command delays every server, and must not make them all unready. A server that
 stays too slow to catch up still becomes unready."""
 STALLED_MS: Final = 10_000
-"""A server that is behind and has made no progress for this long is reported as not advancing."""
+"""A server is reported as stalled once it has been behind, without progress, for this long."""
 NO_DATA: Final = "does not have the cluster's data yet"
 
 
@@ -39,8 +39,7 @@ class Lag:
 
     is_caught_up: bool = False
     ms: int = 0
-    """The age of the newest committed state that the server is known to hold, or its uptime if none
-    is known."""
+    """The time since the server was last known to be up to date, or its uptime if it never was."""
     is_since_start: bool = True
     """Whether ``ms`` is the uptime."""
     limit_ms: int = PROMPT_MS_MIN + SLACK_MS
@@ -54,8 +53,8 @@ class Lag:
     activity: str = ""
     """A clause that describes the state of an incoming snapshot, or ""."""
     is_empty: bool = False
-    """Whether a leader answers, but this server has applied nothing. The commit index then does not
-    tell how many entries are missing: an imported or restored log does not begin at 1."""
+    """Whether entries are known to be committed, but this server has applied none. The commit index
+    does not tell how many are missing: an imported or restored log does not begin at 1."""
 
     @classmethod
     def of(cls, told: Mapping[str, Any]) -> Lag:

@@ -55,7 +55,8 @@ class Links:
 
     faults: list[LinkFault]
     running: set[int]
-    """Members known to run: they answered, are linked to a member, or had a refused handshake."""
+    """Members that seem to run: they answered, are linked to a member, or had a refused
+    handshake."""
     starting: set[int]
     """Members that started so recently that a failure to dial them may be out of date."""
 
@@ -103,7 +104,7 @@ class Links:
         return {pair: why for pair, why in found.items() if servers.issuperset(pair)}
 
     def unexplained(self, missing: Iterable[int]) -> list[int]:
-        """The servers in ``missing`` that are known to run and have no broken link."""
+        """The servers in ``missing`` that seem to run and have no broken link."""
         explained = {end for fault in self.broken for end in (fault.source, fault.target)}
         return sorted(self.running.intersection(missing) - explained)
 

@@ -14,7 +14,7 @@ from coord.health.speeds import LARGE_BYTES, URGENT_BYTES, LinkSpeed
 WINDOW_MS: Final = 2_000
 """Round trips and sync times are computed over this period, which ends at the newest result."""
 TEST_INTERVAL_MS: Final = 5_000
-"""The usual interval between the large pings of a link, and between the tests of a disk."""
+"""The usual interval between a link's bandwidth tests (large pings), and between disk tests."""
 TEST_INTERVAL_MS_MAX: Final = 30_000
 """While large pings are lost, their interval doubles up to this limit, because each one blocks the
 link for seconds."""

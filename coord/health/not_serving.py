@@ -209,7 +209,7 @@ def leaderless(
 
 
 def _cannot_vote(voters: Iterable[NodeView]) -> list[str]:
-    """Explain the servers that have a voter's id, but not its data."""
+    """Explain why servers that have a voter's id, but not its data, cannot vote."""
     views = [view for view in voters if not view.members]
     groups = {
         "no data": sorted(view.id for view in views if not view.wait_cause),
@@ -221,7 +221,7 @@ def _cannot_vote(voters: Iterable[NodeView]) -> list[str]:
 def _regain_quorum(
     views: Sequence[NodeView], links: Links, missing: Sequence[int], lacking: int
 ) -> list[str]:
-    """Advise how to regain the quorum, which is short of ``lacking`` voters."""
+    """Advise how to regain the quorum. ``lacking`` is how many more voters it needs."""
     if len(missing) < lacking:
         return [RESTORE]
     stopped = [server for server in missing if server not in links.running]

@@ -16,7 +16,7 @@ class Refusals:
         """The times of each refusal's first and latest report, by server."""
 
     def note(self, server: int, now_ms: int, *, is_refusing: bool) -> None:
-        """Record one of a server's regular reports."""
+        """Record a server's periodic report of whether it refuses clients."""
         first_ms, last_ms = self._spans.pop(server, (now_ms, now_ms))
         if is_refusing:
             is_continued = now_ms - last_ms < self._patience_ms
