@@ -53,7 +53,8 @@ def read_cluster(directory: str) -> str:
 
 
 def install(filled: Path, directory: Path) -> None:
-    """Replace ``directory`` with ``filled``. Raises ForeignDataError if ``directory`` has data."""
+    """Replace ``directory`` with ``filled``. Raises ForeignDataError if ``directory`` belongs to a
+    cluster."""
     with closing(open_log_reader(directory / LOG, live=False)) as env:
         if not RaftLog(env).is_empty():
             raise ForeignDataError(f"{directory}: belongs to a cluster, so it is not replaced")
@@ -68,9 +69,9 @@ def install(filled: Path, directory: Path) -> None:
 def set_aside(directory: Path, cluster: str, *, is_running: bool) -> Path:
     """Move ``directory`` aside, create a new one, and return where the old went.
 
-    If the cluster ``is_running``, delete the directory that was set aside for it earlier. Otherwise
-    keep that directory, which may hold the last copy of the data. ``directory`` itself can be
-    empty, if this server has since joined another leftover server of that cluster.
+    ``is_running`` says whether ``cluster`` still runs. If so, delete the directory that was set
+    aside for it earlier. Otherwise keep it: it may hold the only copy of the data, because
+    this server may since have rejoined the defunct cluster without receiving any.
     """
     name = f"{directory.name}.removed-{cluster[:8]}"
     aside, number = directory.with_name(name), 1

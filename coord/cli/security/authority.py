@@ -98,7 +98,7 @@ class CertificateDirectory:
 
     def ensure(self, holder: Holder) -> Outcome:
         """Issue a certificate, unless the holder has a valid one from the issuing CA that has the
-        right host names and is not due for renewal."""
+        right hosts and server ids and is not due for renewal."""
         cert_dir, holder = self._path / holder.name, self._with_known_hosts(holder)
         try:
             found = _load(cert_dir / CERT_FILE, cert_dir / KEY_FILE).certificate
@@ -230,7 +230,8 @@ class CertificateDirectory:
                 " or it must begin with `coord certs replace-ca start`"
             )
         if not authority.is_coord_ca(self._ca.certificate.subject):
-            # Other systems may trust this CA's parent, or need the key that replacing would delete.
+            # Other systems may need this CA's key, which replacing would delete, or trust its
+            # parent, which would not sign the new CA.
             raise ConfigError(
                 f"the CA in {self._path} was not created by `coord certs`: see"
                 " docs/operations/tls.md for how to change it"
@@ -302,7 +303,7 @@ def _certificate_in(file: Path) -> x509.Certificate | None:
 
 
 def _load(cert: Path, key_file: Path) -> Identity:
-    """The certificate in ``cert`` that belongs to the key."""
+    """Load the key, and the certificate in ``cert`` that matches it."""
     found = certificates.load_certificates(cert)
     try:
         key = load_pem_private_key(read_file(key_file), password=None)

@@ -116,7 +116,7 @@ def init_command(certificates: CertificateDirectory, holders: list[Holder]) -> l
     r"""Create a CA, and certificates for servers and clients.
 
     Safe to repeat: it keeps an existing CA, and replaces a certificate only if it is unusable, has
-    other hosts or another issuer, or is in the last third of its lifetime.
+    other hosts, other server ids or another issuer, or is in the last third of its lifetime.
 
     \b
     Example:
@@ -131,7 +131,7 @@ def issue_command(certificates: CertificateDirectory, holders: list[Holder]) -> 
     r"""Issue or renew certificates with an existing CA.
 
     Always makes a new key. A server given without hosts keeps those of its present certificate.
-    Running servers and coord clients load the new files without a restart.
+    Running servers and coord commands load the new files without a restart.
 
     \b
     Examples:
