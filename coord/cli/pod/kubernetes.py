@@ -51,7 +51,7 @@ class Kubernetes:
         return Declared.of(json.loads(found["data"].get("bootstrap") or "{}"))
 
     async def deployed_replicas(self) -> int:
-        """The size in the chart's values, which ``kubectl scale`` does not change."""
+        """The replica count in the chart's ConfigMap, which ``kubectl scale`` does not change."""
         found = await self._call("api", f"/configmaps/{self.name}-cluster")
         return int(found["data"]["replicas"])
 
@@ -74,7 +74,7 @@ class Kubernetes:
             try:
                 return await asyncio.to_thread(self._request, self.host, group, path, patch)
             except ssl.SSLCertVerificationError:
-                # Retry with the Service's name: the API's certificate may lack the IP address.
+                # The API's certificate may lack the IP address, so verify its DNS name instead.
                 return await asyncio.to_thread(self._request, "kubernetes", group, path, patch)
         except FAILURES as error:
             raise ApiError(f"{self.host} port {self.port}: {error}") from error

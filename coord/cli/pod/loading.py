@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 async def load(server: Server, declared: Declared, replicas: int, offered_at: str) -> None:
-    """Load the declared source, and restart the server on it. Raises CoordError, OSError."""
+    """Load the backup or ZooKeeper data, and restart the server. Raises CoordError, OSError."""
     config = server.config
     staging = volume.staging_of(config.node.dir)
     options = [*declared.args, "--id", str(config.node.id), "--dir", str(staging / "node")]

@@ -1,8 +1,8 @@
 """Decides how the membership follows a StatefulSet's replicas. No I/O.
 
-Pod N runs server N + 1, so the wanted voters are 1 to ``replicas``. Only the leader's pod changes
-the membership, so pods that have read different replica counts do not compete. Each step is derived
-from the current state, so there is no progress to save.
+Pod N runs server N + 1, so servers 1 to ``replicas`` should be members. Only the leader's pod
+changes the membership, so pods that have read different replica counts do not compete. Each step is
+derived from the current state, so there is no progress to save.
 
 Other servers are probed through /readyz, which needs no login.
 """
@@ -158,7 +158,7 @@ def verdict(server: int, own: NodeView, replicas: int, staying: Collection[Probe
 def is_needed_after_shrinking(
     own: NodeView, replicas: int, pods: Collection[int], probes: Mapping[int, Probe]
 ) -> bool:
-    """During a scale-down, whether the voters that stay need ``own`` for a ready majority.
+    """Whether a scale-down to several voters needs ``own`` for a ready majority of them.
 
     If the size and the pod template change together, Kubernetes deletes a staying pod along with
     the surplus ones. That pod's preStop hook would let it stop, counting the surplus voters toward

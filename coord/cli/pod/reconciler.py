@@ -28,8 +28,8 @@ from coord.store.datadir import former_cluster
 
 _IDLE_S: Final = 2.0
 _BUSY_S: Final = 0.25
-"""The short pause between rounds, as during a change. Keep it below the election timeout: a
-leader's report that a follower is silent may last only that long, and could be missed."""
+"""The short pause between rounds, for example during scaling. Keep it below the election timeout,
+or probes could miss a leader's brief report that a follower is silent."""
 _RETRY_S: Final = 10.0
 """The longest pause between rounds."""
 _REPEAT_S: Final = 60.0
@@ -80,11 +80,11 @@ class Reconciler:
                     await self._set_aside(cluster, cause, is_running=False)
                     break
                 if not self._is_replaced and former_cluster.pending(server.config.node.dir):
-                    # This volume holds an unconfirmed restore, which may be a mistake. Do not
+                    # This volume's restore has not taken effect, and may be a mistake. Do not
                     # record its id yet, so that the other pods can still start the old cluster.
                     break
                 if not self._is_replaced:
-                    # Assume that this volume was restored. The other pods wait for this record.
+                    # Assume a restore. Other pods with the new cluster's data wait for this record.
                     await api.record(cluster)
                     log.info("recorded the cluster", extra={"cluster": cluster})
                     break
@@ -196,8 +196,8 @@ class Reconciler:
             # Read the status again: probes can take seconds, in which the leader may change.
             own = await self._server.status()
             pods &= {it.id for it in own.members}
-            # To grow, trust a single round of probes. Kubernetes counts an observer's pod as ready,
-            # so a rollout could finish before a slower promotion.
+            # To grow, trust a single round of probes. Waiting for more could let a rollout finish
+            # before the promotion, because Kubernetes counts an observer's pod as ready.
             step = plan.next_step(own, replicas, pods, present)
             if isinstance(step, Step) and not step.is_growth:
                 step = plan.next_step(own, replicas, pods, proven)

@@ -105,7 +105,7 @@ class Server:
         return listed.get(server) or InitialMember(server, peer, client, http)
 
     def is_pod(self, member: MemberView) -> bool:
-        """Whether a member's peer address matches that of its id's pod, up to the first dot."""
+        """Whether a member is in the StatefulSet, judging by its peer address's first DNS label."""
         return member.peer.split(".")[0] == self.member(member.id).peer.split(".")[0]
 
     def initial(self, size: int) -> str:
