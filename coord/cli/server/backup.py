@@ -33,7 +33,7 @@ _SETUP_ERRORS: Final = (NoAuthError, AuthFailedError, ConfigError, LocalError)
 
 
 class _Stopped(KeyboardInterrupt):
-    """A stop signal arrived; its argument is the signal's number."""
+    """A stop signal arrived. ``args[0]`` is the signal's number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def backup_command(
     force: bool,
     allow_stale: bool,
 ) -> None:
-    r"""Save a verified backup of a running cluster to FILE, or to standard output for -.
+    r"""Save a verified backup of a running cluster to FILE, or to standard output if FILE is -.
 
     The backup holds the whole tree, whatever the chroot. Without --allow-stale, it has every write
     acknowledged before the command started, and servers are tried in the order of --hosts. FILE

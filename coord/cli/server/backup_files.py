@@ -40,7 +40,10 @@ def require_absent(path: Path) -> None:
 
 
 class Draft:
-    """A temporary file, with mode 0600 on POSIX. Unless published, it is removed on exit."""
+    """A temporary file for a download (mode 0600 on POSIX). ``publish`` gives it its final name.
+
+    Otherwise, the ``with`` block removes it.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -174,7 +177,7 @@ def export_first_attempt(file: Path, wall_s: float) -> None:
 
 
 def _remove_abandoned(directory: Path) -> None:
-    """Remove temporary files over a day old, left by SIGKILL or a power failure."""
+    """Remove temporary files over a day old, which a crash can leave behind."""
     with suppress(OSError):
         for path in directory.glob(f"{_DRAFT_PREFIX}*{_DRAFT_SUFFIX}"):
             if path.stat().st_mtime < time.time() - _ABANDONED_S:

@@ -98,7 +98,7 @@ def from_zookeeper_command(
         theirs = paths.absolute(key, properties.text(key))
         if theirs and os.path.realpath(theirs) == os.path.realpath(directory):
             raise ConfigError(f"{directory} is ZooKeeper's {key}: choose another --dir")
-        properties.used.discard(key)  # Reading the key marked it as carried over.
+        properties.used.discard(key)  # Report the key as not carried over, although it was read.
     local = Local(myid, directory, host, tls_dir and _absolute(tls_dir), is_dual_stack())
     local = local._replace(is_taken=is_taken)
     if jaas is not None:

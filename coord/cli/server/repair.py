@@ -46,7 +46,7 @@ def repair_command(
     damaged, all data is quarantined and the server must rejoin empty. Without --force, the command
     quarantines all data only if the other servers, named in --hosts, have a quorum.
 
-    A server refuses to start if it detects that its directory is a copy, which may lack
+    A server with peers refuses to start if it detects that its directory is a copy, which may lack
     acknowledged writes. Use --moved to allow the copy, but only if the original has not been used
     since it was copied.
 
