@@ -54,8 +54,8 @@ def load(
     listens: bool = True,
 ) -> Config:
     """Load and validate the configuration. ``flags`` maps keys to (value, flag name).
-    ``memory_limit``, in bytes, lowers the defaults that would not fit in it. ``listens=False``, for
-    a command that opens no port, skips the check for settings that need TLS.
+    A small ``memory_limit``, in bytes, lowers some defaults. ``listens=False``, for a command that
+    opens no port, accepts settings such as ``tls.client_auth`` while TLS is off.
 
     Raises a ConfigError that lists the problems.
     """
@@ -104,7 +104,8 @@ def describe(config: Config) -> list[tuple[str, str, str]]:
 
 
 def http_names(config: Config) -> set[str]:
-    """The configured names for the Host header: ``node.http_names`` and this server's own."""
+    """Names to accept in the Host header: ``node.http_names`` and the hosts in this server's HTTP
+    and advertised addresses."""
     node = config.node
     addresses = [node.http, node.advertise_client, node.advertise_peer]
     for member in config.cluster.initial:
@@ -223,8 +224,8 @@ def _cancelled(from_file: _Layer, merged: _Layer) -> list[str]:
 def _misspelled(environment: Mapping[str, str], merged: _Layer) -> list[str]:
     """Warn about variables that look like a misspelling of a setting's variable.
 
-    A script may pass a variable of its own to the setting. So there is no warning if the setting
-    comes from a flag, or if its value contains the variable's value.
+    A script may use such a variable to build the setting's value. So there is no warning if the
+    setting comes from a flag, or if its value contains the variable's value.
     """
     keys = {option.variable: key for key, option in OPTIONS.items()}
     known = {variable: _GUESSES.get(key, "").split() for variable, key in keys.items()}
@@ -367,7 +368,7 @@ def _exposed(values: Mapping[str, Any]) -> list[str]:
 
 
 def is_loopback(address: str) -> bool:
-    """Whether "host:port" certainly stays on this machine."""
+    """Whether the host in "host:port" is written as localhost, ::1 or 127.x.x.x."""
     host = address.rpartition(":")[0].removeprefix("[").removesuffix("]")
     parts = host.split(".")
     is_v4 = len(parts) == 4 and all(part.isdigit() for part in parts)

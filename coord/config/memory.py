@@ -39,8 +39,8 @@ def lowered_defaults(limit: int, multi_bytes_max: int) -> dict[str, int]:
     """Return lower values for the settings whose usual defaults are too large for ``limit`` bytes.
 
     The aim is to leave about half of the memory for the interpreter, sessions and caches.
-    The input and output limits stay high enough for the largest request or reply, with room to
-    spare for other traffic.
+    A lowered input or output limit still has room for the largest request or multiRead reply, plus
+    other traffic.
     """
     usual_and_fitting = {
         "limits.watch_bytes_max": (WATCH_BYTES_MAX, max(limit // 4, 16 * MIB)),

@@ -48,7 +48,7 @@ class Option:
 
     @property
     def is_private(self) -> bool:
-        """Whether a comparison of servers checks only that the value is set, not what it is."""
+        """Whether ``coord doctor`` must compare only the value's presence, not its content."""
         return self.is_secret or self.is_path
 
     @property

@@ -99,9 +99,9 @@ def restore_command(
     On the other servers, run `coord set-aside` and `coord serve --join`. Then add them with
     `coord member add`.
 
-    Do not use this to repair one server of a running cluster; see `coord set-aside`. A restored
-    server that finds its former cluster running does not serve. To make it serve, stop the former
-    cluster and run `coord restore DIR --dir DIR --replace --confirm`.
+    Do not use this to repair one server of a running cluster; see `coord set-aside`. A server
+    restored at its old peer address does not serve if it finds its former cluster running. To make
+    it serve, stop that cluster and run `coord restore DIR --dir DIR --replace --confirm`.
     """
     from coord.cli.common.backup_input import decompressed, is_export
     from coord.store.datadir.restore import restore

@@ -195,7 +195,7 @@ def _run(config: configuration.Config) -> int:
 
 def _problems_on_this_host(config: configuration.Config) -> Iterator[str]:
     """Yield problems that would stop this user from starting the server here. These are only
-    warnings, because a file may be checked on another host or by another user."""
+    warnings, because the server may run on another host or as another user."""
     from coord.app.binding import bind
     from coord.app.disk_errors import is_writable, unwritable
 

@@ -19,8 +19,8 @@ def set_aside_command(directory: Path, *, as_json: bool) -> None:
     r"""Set a stopped server's data aside, so that the server can join a cluster afresh.
 
     The data goes to a new, numbered subdirectory of quarantine/ in the data directory, where
-    `coord verify` and `coord restore` can read it. Revocation lists stay in force. If the command
-    is interrupted, run it again.
+    `coord verify` and `coord restore` can read it. Certificate revocation lists stay in force. If
+    the command is interrupted, run it again.
 
     First confirm with `coord status` that a healthy majority holds the data. Without one, use
     `coord restore`. Afterwards, start the server with --join.
