@@ -34,7 +34,7 @@ class Znode(NamedTuple):
     mtime_ms: int = 0
     version: int = 0
     created: int = 0
-    """The number of children ever created, which numbers the next sequential child."""
+    """The sequence counter, which counts child creations and numbers the next sequential child."""
     aversion: int = 0
     owner: int = 0
     """The signed id of the owning session, a marker for a container or a TTL, or 0."""
@@ -70,7 +70,8 @@ def is_within(path: bytes, roots: Sequence[bytes]) -> bool:
 
 @contextmanager
 def staged(directory: Path | None = None) -> Iterator[Staging]:
-    """An empty table in ``directory``, or among temporary files. Raises StorageError, OSError."""
+    """Yield an empty table, stored under ``directory`` or the system's temporary directory.
+    Raises StorageError, OSError."""
     with tempfile.TemporaryDirectory(prefix="coord-staging-", dir=directory) as temporary:
         try:
             with closing(

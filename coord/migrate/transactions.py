@@ -123,7 +123,7 @@ def _delete(staging: Staging, path: bytes, zxid: int) -> None:
 
 
 def _close_session(staging: Staging, header: Header, body: Body) -> None:
-    """Delete a session and its ephemerals, including those that only the log lists (since 3.6)."""
+    """Delete a session and its ephemerals, including any that the record lists (ZooKeeper 3.6+)."""
     listed = [] if body.is_exhausted else body.vector(body.buffer) or []
     staging.sessions.pop(header.session, None)
     paths = {path for path in listed if path and path.startswith(b"/")}

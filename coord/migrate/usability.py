@@ -100,7 +100,7 @@ def lockouts_in_zookeeper(staging: Staging) -> Iterator[str]:
 
 
 def _special_names(users: Users, config: Config) -> Iterator[str]:
-    """Warn of users who may match a sasl ACL entry in ZooKeeper although its name differs."""
+    """Warn of users who, in ZooKeeper, may match sasl ACL entries for other names."""
     if users.roles.get("super") == ROLE:
         yield (
             "user super matches every sasl ACL entry in ZooKeeper, but only sasl:super in coord:"
@@ -134,7 +134,7 @@ def _acl_problems(
 
 
 def _name(entry: Acl) -> str:
-    """Name an entry in a warning. Digest ids share one name, because they hold password hashes."""
+    """Name an entry in a warning. A digest id is hidden, because it holds a password hash."""
     return "a digest id" if entry.scheme == "digest" else f"{entry.scheme}:{entry.id}"
 
 

@@ -20,8 +20,8 @@ from coord.protocol.zookeeper.sasl import password_hashes
 from coord_client.credentials import digest_id
 
 ROLE: Final = "imported"
-"""The role of imported users other than admins. It grants write-acl on /, so ACLs alone decide
-their access, as in ZooKeeper."""
+"""The role of imported users other than admins. It grants reads, writes and ACL changes on /, so
+ACLs alone decide their access to znodes, as in ZooKeeper."""
 _THREADS_MAX: Final = 8
 """The most passwords hashed at once. Each needs 32 MiB."""
 

@@ -32,7 +32,8 @@ _LOGIN_REQUIRED: Final = -124
 _SESSION_TIMEOUT_MS: Final = 30_000
 _RETRY_PAUSE_S: Final = 0.5
 _KEEPALIVE_S: Final = 1.0
-"""The keepalive interval. A server may grant a much shorter session timeout than requested."""
+"""Keepalives are this frequent because a server may grant a much shorter session timeout than
+requested."""
 _CONNECT: Final = struct.pack(">iqiq", 0, 0, _SESSION_TIMEOUT_MS, 0) + packed_buffer(bytes(16))
 _REQUEST: Final = struct.Struct(">ii")
 _WINDOW_BYTES: Final = 32 * KIB

@@ -1,8 +1,8 @@
 """Types and rules shared by the server and the client.
 
-``requests`` defines client requests, ``commands`` log entries, ``events`` applied changes,
-``errors`` the exceptions and ``limits`` the limits. The package uses no I/O, clock or randomness
-and imports no other part of coord, except that ``stopping`` keeps a released import path working.
+Examples are client requests (``requests``), log entries (``commands``) and applied changes
+(``events``). The package uses no I/O, clock or randomness. Only ``stopping``, a re-export for the
+Helm chart, imports another part of coord.
 """
 
 from __future__ import annotations
