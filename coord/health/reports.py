@@ -32,7 +32,7 @@ Usage = dict[LimitName, list[int]]
 
 
 class LoopbackOperators(TypedDict):
-    """The applications that are operators because they connect from a loopback address."""
+    """The applications that connect from a loopback address, which can make them operators."""
 
     clients: dict[str, int]
     """The number of application sessions by address. Only the busiest addresses are listed."""
@@ -62,7 +62,7 @@ class _ProcessFacts(TypedDict, total=False):
     """[open, limit], with None for an unknown count or no limit."""
     directory_mode: int | None
     loopback: LoopbackOperators | None
-    """Since 0.5.0. None if a loopback address makes nobody an operator."""
+    """Since 0.5.0. None if connecting from loopback does not grant operator rights."""
     quarantine_bytes: int
     """Since 0.6.0. The size of the old data in the quarantine directory."""
     volume_bytes: int

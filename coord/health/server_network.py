@@ -29,8 +29,8 @@ class ServerNetwork:
 
     server: int
     peer: str
-    """The address that the peer listener is bound to. Unlike ``node.peer``, it shows whether a host
-    name has resolved to a loopback address."""
+    """The address that the peer listener is bound to. Unlike the configured address, it shows
+    whether a host name has resolved to a loopback address."""
     advertise_peer: str
     client: str
     advertise_client: str

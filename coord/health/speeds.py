@@ -21,7 +21,7 @@ MARGIN_MS: Final = 25
 """A time counts as much longer than another if it is over RATIO times as long and the difference
 exceeds MARGIN_MS."""
 EXCESS_MS: Final = 5_000
-"""A difference above this counts as much longer even below RATIO."""
+"""A time that exceeds another by more than this counts as much longer, whatever their ratio."""
 DISTANCE_MS_MAX: Final = 500
 """The longest round trip that distance alone can explain."""
 NEVER_MS: Final = 1 << 40
@@ -29,7 +29,7 @@ NEVER_MS: Final = 1 << 40
 LARGE_BYTES: Final = 16 * 1024
 """The usual size of a large ping. It exceeds a jumbo frame, so that it reveals a wrong MTU."""
 URGENT_BYTES: Final = 64 * 1024
-"""The minimum size of the additional pings that are sent while a leader may be slow. Times are
+"""The minimum size of the additional large pings sent while a leader may be slow. Times are
 whole milliseconds, so a larger ping can measure a higher bandwidth."""
 
 
@@ -39,7 +39,7 @@ class LinkSpeed(NamedTuple):
     round_trip_ms: int
     bytes_per_ms: int
     load_bytes: int = 0
-    """The bytes that this end received from all peers during a round trip, except urgent pings."""
+    """Bytes received from all peers during a round trip, except pings of URGENT_BYTES or more."""
 
 
 class Speeds(NamedTuple):
@@ -50,7 +50,7 @@ class Speeds(NamedTuple):
 
 
 class Rival(NamedTuple):
-    """A voter that would lead much better. ``evidence`` is a clause about the present leader."""
+    """A voter that would lead much better. ``evidence`` describes the present leader's delays."""
 
     id: int
     evidence: str
@@ -90,7 +90,7 @@ class Survey:
         ``tolerated_ms`` is a delay that was accepted earlier. Only a much longer one counts.
         """
         if self.leader not in self.voters:
-            return None  # The leader is losing its vote, and steps down once that commits.
+            return None  # The leader is being removed or demoted, and steps down once that commits.
         followers = sorted(self._followers(), key=self._queued_ms)
         if not (candidates := [it for it in followers if it in self.speeds and it not in unfit]):
             return None
