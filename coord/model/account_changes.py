@@ -155,7 +155,7 @@ def _administrators(
 
 
 def text_of(arguments: Mapping[str, Any], key: str) -> str:
-    """An optional string argument. The error does not quote it, since it may be a password."""
+    """Return a string argument, or "" if absent. Errors omit the value, which may be a password."""
     value = arguments.get(key)
     if value is None:
         return ""

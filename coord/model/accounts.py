@@ -101,7 +101,7 @@ def is_anonymous(proven: tuple[Identity, ...]) -> bool:
 
 
 def keys_changed(edits: list[Edit]) -> list[bytes]:
-    """The keys of the edited records, plus a key for each stored user's certificate subject."""
+    """The keys of the edited records, plus a certificate subject key for each user they store."""
     keys = [key for key, _ in edits]
     for key, body in edits:
         if body is not None and key.startswith(_key("user", "")):
@@ -115,9 +115,9 @@ def _key(kind: str, name: str) -> bytes:
 
 
 def dependencies_of(proven: tuple[Identity, ...]) -> tuple[str, ...]:
-    """The user names, credentials and certificate subjects whose records decide what ``proven`` may
-    do. For a digest identity this is its user name, because the identity can become invalid when
-    a user of that name is created."""
+    """Return the names, such as a user name or "token:ID", under which ``changes_since`` reports
+    changes that affect ``proven``. A digest identity contributes its user name, because creating
+    a user of that name can invalidate it."""
     return tuple([it.partition(":")[0] if scheme == "digest" else it for scheme, it in proven])
 
 
@@ -267,7 +267,7 @@ class Accounts:
         return user if is_valid else None
 
     def allows_kerberos(self, name: str) -> bool:
-        """Whether the user ``name``, who must exist, may log in with Kerberos."""
+        """Whether the account ``name``, which must exist, permits Kerberos logins."""
         return name in self.kerberos or self.users[name].password is None
 
     def may_back_up(self, proven: tuple[Identity, ...]) -> bool:

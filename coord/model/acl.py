@@ -48,10 +48,10 @@ X509: Final = "x509"
 DIGEST_ALGORITHMS: Final = ("sha1", "sha256", "sha3-256")
 """The hashes that a ``digest`` id can use. The first is the default."""
 DIGEST_SIZES: Final = (20, 32)
-"""The sizes of those hashes, in bytes."""
+"""The distinct output sizes of the ``digest`` hash algorithms, in bytes."""
 PERSONAL: Final = frozenset(("digest", USER, X509))
 """Schemes that say who a client is, rather than where it connects from."""
-# No stored ACL can use the next three schemes; see ``coord.model.accounts``.
+# Internal schemes for a login's credential, roles and grants. No stored ACL can use them.
 PROOF: Final = "proof"
 ROLE: Final = "role"
 SCOPE: Final = "scope"
@@ -196,10 +196,10 @@ def _keep(cache: OrderedDict[Any, Any], key: object, value: object) -> None:
 _unpack_small: Final = lru_cache(_UNPACKED_KEPT)(_unpack)
 _large: Final[OrderedDict[bytes, tuple[Acl, ...]]] = OrderedDict()
 _Index = dict[str, dict[object, int]]
-"""Permissions by scheme and id. The key is the parsed network for "ip", and None for "world"."""
+"""Permissions by scheme, then by id. An "ip" id is a parsed network, and a "world" id is None."""
 _indexes: Final[OrderedDict[int, tuple[tuple[Acl, ...], _Index]]] = OrderedDict()
-"""Indexes by ``id(acl)``, because hashing an ACL is as slow as scanning it. Each item holds its
-ACL, so the id is not reused."""
+"""The cached ACL indexes. The key is ``id(acl)``, because hashing an ACL is as slow as scanning it.
+Each item holds its ACL, so the id is not reused."""
 
 
 def permits_packed(packed: bytes, wanted: int, identities: tuple[Identity, ...]) -> bool:
