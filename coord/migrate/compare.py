@@ -22,7 +22,7 @@ class Difference(NamedTuple):
 def differences(
     source: Staging, copy: Staging, roots: Sequence[bytes], *, with_metadata: bool
 ) -> Iterator[Difference]:
-    """The znodes within ``roots`` that differ. ``with_metadata`` adds times and zxids."""
+    """The znodes within ``roots`` that differ. ``with_metadata`` also compares times and zxids."""
     for znode in source.by_path():
         if not is_within(znode.path, roots):
             continue

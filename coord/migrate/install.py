@@ -121,7 +121,8 @@ def install(
 
 
 def ttl_of(owner: int) -> int:
-    """The TTL in ms that ``owner`` encodes, or 0. ZooKeeper 3.5.3 used CONTAINER_OWNER + TTL."""
+    """The TTL in ms that an ephemeralOwner encodes, or 0. ZooKeeper 3.5.3 stored
+    CONTAINER_OWNER + TTL there."""
     return next(
         (owner - mark for mark in (TTL_OWNER, CONTAINER_OWNER) if 0 < owner - mark <= TTL_MS_MAX), 0
     )

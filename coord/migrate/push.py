@@ -41,9 +41,9 @@ def push(
 ) -> Pushed:
     """Create the subtree, its quotas and its missing ancestors.
 
-    A version that needs more than ``writes_max`` writes is not kept. Raises NodeExistsError if the
-    target's ``scope.root`` is not empty. After any other error, the copy is deleted again
-    if that is possible, so that the command can be repeated.
+    Each version is reproduced by repeated writes, unless it needs more than ``writes_max``. Raises
+    NodeExistsError if the target's ``scope.root`` is not empty. On failure, tries to delete the
+    partial copy, so that the command can be repeated.
     """
     root = staging.get(scope.root)
     assert root is not None, "the caller has checked the source"

@@ -139,12 +139,12 @@ def _why_no_snapshot(data_dir: Path) -> str:
 
 
 def _current_epoch(data_dir: Path, reporter: Reporter) -> int:
-    """Read ``currentEpoch``, which also records an epoch without writes. Return 0 if unknown."""
+    """Read the file ``currentEpoch``, as the log omits epochs without writes. 0 means unknown."""
     path = _versioned(data_dir) / "currentEpoch"
     try:
         return int(path.read_bytes())
     except FileNotFoundError:
-        return 0  # A standalone server holds no elections.
+        return 0  # A standalone server has no such file.
     except ValueError:
         reporter.note(
             f"warning: {path} is damaged. If ZooKeeper has held an election since its last write,"

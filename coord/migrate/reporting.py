@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 class Reporter(Protocol):
     def progress(self, stage: str, count: int) -> None:
-        """Report ``count``, normally the number of finished items of ``stage``. Called often."""
+        """Report progress. ``stage`` labels ``count``, as in "500 znodes stored". Called often."""
 
     def note(self, text: str) -> None:
         """Show a message, such as a warning."""

@@ -97,7 +97,7 @@ class _Walk:
         self._reporter = reporter
 
     def visit(self, paths: list[bytes]) -> list[Iterator[bytes]]:
-        """Update these znodes, and return the paths of their children that are in scope."""
+        """Refresh these znodes in the staging table, and return their in-scope children's paths."""
         stale: list[tuple[bytes, Stat]] = []
         children: dict[bytes, Iterator[bytes]] = {}
         requests = [(GET_CHILDREN2, packed_buffer(path) + NO_WATCH) for path in paths]

@@ -33,7 +33,8 @@ _HEADER: Final = struct.Struct(">4siq")
 _SESSION: Final = struct.Struct(">qi")
 _LONG: Final = struct.Struct(">q")
 _ACL_AND_STAT: Final = struct.Struct(">qqqqqiIiqq")
-"""An ACL number and a StatPersisted. The sequence counter is unsigned: coord's can pass 2³¹."""
+"""An ACL number and a StatPersisted, whose cversion (the sequence counter) is unsigned because
+coord's can exceed 2³¹."""
 _DIGEST: Final = struct.Struct(">qiq")
 _OPEN_ACL_NUMBER: Final = -1
 _END: Final = b"/"
@@ -42,7 +43,7 @@ FIELD_BYTES_MAX: Final = 256 * MIB
 
 
 class _Stream:
-    """Consecutive bytes of a decompressed file, with their checksum. Raises ValueError."""
+    """Reads a decompressed file sequentially, keeping a running checksum. Raises ValueError."""
 
     def __init__(self, blocks: Iterator[bytes]) -> None:
         self._blocks = blocks
@@ -162,7 +163,7 @@ def _acls(stream: _Stream) -> dict[int, bytes]:
         parts = [INT.pack(count := stream.integer())]
         for _ in range(count):
             parts.append(stream.take(4))
-            # The scheme and the id; kazoo sends an empty string as null.
+            # Read the scheme and id. kazoo sends an empty string as null (length -1).
             parts += (packed_buffer(stream.take(max(stream.integer(), 0))) for _ in range(2))
         acls[number] = b"".join(parts)
     return acls
