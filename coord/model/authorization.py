@@ -67,11 +67,12 @@ cannot be used instead: a write grant plus ADMIN has all five permissions, which
 DELETED_LOOKUPS_MAX: Final = 20
 """Limits the lookups of deleted znodes' last ACLs, each of which may take milliseconds."""
 UNPAUSED_STEPS_MAX: Final = 16
-"""The limit on ACL-loading steps that run without a pause: about 4,000 entries, or 128 KiB."""
+"""The most ACL-loading steps per ``visible_paths`` call, enough for about 4,000 entries or
+128 KiB."""
 ANCESTORS_AT_ONCE: Final = 250
-"""Ancestors looked up between two pauses of ``visible_paths_in_steps``."""
+"""The most ancestors looked up between two pauses of ``visible_paths_in_steps``."""
 QUOTA_SLICE: Final = 500
-"""Znodes examined between two pauses of a quota check."""
+"""The most znodes examined between two pauses of a quota check."""
 QUOTA_PREFIX: Final = QUOTA + "/"
 KEEPER_PROBES: Final = frozenset(("/keeper/api_version", "/keeper/feature_flags"))
 """Paths that ClickHouse reads when it connects. It fails on any error but NoNode, so a ZooKeeper
@@ -119,7 +120,7 @@ def scope_identity(grants: dict[str, int]) -> Identity:
     """Encode permission bits by path prefix as an identity, which keeps ``who`` hashable."""
     prefixes = sorted(grants)
     scope = "\0".join([_DIGITS[grants[prefix]] + prefix for prefix in prefixes])
-    _remember(scope, dict(grants), prefixes)  # Cache it: decoding 16,384 grants is slow.
+    _remember(scope, dict(grants), prefixes)  # Cache the grants: decoding up to 16,384 is slow.
     return SCOPE, scope
 
 
@@ -407,7 +408,7 @@ class Operators:
             self.require(who, address)
 
     def session_viewer(self, who: Who, address: str) -> Who:
-        """Return the identities by which a report's paths are filtered. An operator gets SUPER."""
+        """The identities that filter paths in session and request reports: SUPER for operators."""
         try:
             self.require(who, address)
         except NoAuthError:
@@ -446,7 +447,8 @@ def may_see_clients(who: Who) -> bool:
 
 
 def may(tree: TreeView, path: str, wanted: int, who: Who) -> bool:
-    """``allows`` under the znode's current ACL. Only roles protect a missing znode."""
+    """Whether roles and the current ACL allow any of ``wanted``. Only roles protect a missing
+    znode."""
     found = tree.acl(path)
     return allows(path, OPEN if found is None else found[0], wanted, who)
 
@@ -611,7 +613,7 @@ def visible_error(acl_of: Callable[[str], tuple[Acl, ...] | None], message: str,
 
     The state machine cannot hide them: its messages are stored, and must be equal on every replica.
     """
-    # Only the message of a failed compare, which quotes its operand, is this long.
+    # A message with numbers to hide quotes just one path, so it is never this long.
     if len(message) > 2 * PATH_BYTES_MAX:
         return message
     for pattern, replacement in _REVEALING:
@@ -629,7 +631,7 @@ def visible_error(acl_of: Callable[[str], tuple[Acl, ...] | None], message: str,
 
 
 def quota_target(operation: object) -> str | None:
-    """The subtree whose quota the operation would affect, if any."""
+    """The subtree whose quota a write below /zookeeper/quota would affect, if any."""
     write: Any = operation
     if not isinstance(operation, ZNODE_WRITES) or not write.path.startswith(QUOTA_PREFIX):
         return None
