@@ -1,4 +1,4 @@
-"""Whether this copy of coord was compiled by ``make compile``."""
+"""Whether coord is running with its compiled extension modules."""
 
 from __future__ import annotations
 

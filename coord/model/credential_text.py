@@ -15,7 +15,8 @@ FILE_BYTES_MAX: Final = 64 * 1_024
 
 
 def variable_text(environment: Mapping[str, str], name: str) -> str:
-    """Decode an environment variable like a file, because it is often filled from one."""
+    """Read an environment variable, which is often filled from a file. Drops a BOM and converts
+    CRLF to LF."""
     return decode_text(environment.get(name, "").encode(errors="surrogateescape"), name)
 
 

@@ -50,9 +50,9 @@ def unpacker_of(data: bytes, start: int = 0, *, use_list: bool = True) -> msgpac
 
 
 def checked_fields(values: Any, *kinds: Any, signed: bool = False) -> list[Any]:
-    """Return ``values`` if it is a list of these types. ``signed`` allows negative integers.
+    """Return ``values`` if it is a list whose items have the types ``kinds``, in order.
 
-    Raises ValueError, also for any bool.
+    Raises ValueError otherwise. Bools are rejected, and so are negative integers unless ``signed``.
     """
     if type(values) is not list or len(values) != len(kinds):
         raise ValueError(f"expected a list of {len(kinds)} fields")
