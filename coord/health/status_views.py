@@ -26,11 +26,11 @@ class Answer(Protocol):
 
     @property
     def body(self) -> tuple[Any, ...] | None:
-        """The reply, if there was one."""
+        """The reply, or None if the request failed."""
 
     @property
     def error(self) -> str:
-        """Why there was no reply."""
+        """Why the request failed, or "" if it succeeded."""
 
     @property
     def cause(self) -> Cause:

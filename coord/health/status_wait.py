@@ -27,7 +27,7 @@ class Pending(NamedTuple):
 
 
 class StatusWait:
-    """Waits until all voters are ready, or until any one voter could safely stop.
+    """Waits until all voters are ready, or until it would be safe to stop any single voter.
 
     The voters must stay ready for some time, so the wait can outlast the deadline.
     """

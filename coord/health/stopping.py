@@ -117,8 +117,8 @@ class StopWait:
     ) -> tuple[dict[int, Probe], dict[int, Probe]]:
         """Record a round that was requested at ``now_ms``. Return ``(present, proven)``.
 
-        ``present`` shows the servers and links that work now. ``proven`` shows those that have
-        worked for the whole lag limit. Where tests run, ``proven`` also requires recent results: a
+        Both are copies of ``probes``. ``present`` omits failing links. In ``proven``, servers and
+        links must also have worked for the whole lag limit. Where tests run, it also requires a
         log sync since the wait began, and a link test since the link began to work.
         """
         if self._began_ms is None:

@@ -43,7 +43,7 @@ class LinkTest(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class VoterTests:
     """One voter's latest tests. ``sync_age_ms`` is the age of its last synced test write, or None
-    if there is none. On a full disk, both times are 0."""
+    if there is none. When disk space is short, that age and ``sync_ms`` are 0."""
 
     sync_ms: int
     sync_age_ms: int | None
