@@ -85,7 +85,7 @@ class PeerCalls:
         self._stale_call = self._next_call
 
     def on_leadership(self) -> None:
-        """Fail the calls that were sent to the old leader. They may have taken effect anyway."""
+        """Fail the calls made with ``as_leader``. They may have taken effect anyway."""
         for it in self._take([call for call, it in self._calls.items() if it.as_leader]):
             it.done(
                 ConnectionLostError("the leader changed before responding; the outcome is unknown")

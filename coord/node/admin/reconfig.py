@@ -34,8 +34,8 @@ PARTICIPANT: Final = "participant"
 OBSERVER: Final = "observer"
 _IN_FORCE_MS_MAX: Final = 10_000
 _PROMOTION_MS_MAX: Final = 2_000
-"""How long the reply waits for a new, running server to catch up and be promoted, so that the reply
-can list it as a participant."""
+"""The longest that the reply waits for a joining server to be promoted, so that it can list the
+server as a participant."""
 _LOOK_MS: Final = 50
 _CLIENT_PORT: Final = "2181"
 _HOST: Final = r"(?:\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]+)"
@@ -43,7 +43,7 @@ _PORT: Final = r"[0-9]{1,5}"
 _SERVER: Final = re.compile(
     rf"(server\.)?(?P<id>[0-9]{{1,9}})\s*=\s*(?P<host>{_HOST}):(?P<port>{_PORT})"
     rf":(?P<election_port>{_PORT})(:(?P<role>{PARTICIPANT}|{OBSERVER}))?"
-    # A line may end with a client address, a TLS client address, or both. coord uses the first.
+    # A line may end with a client address, a TLS client address, or both. coord prefers the former.
     rf"(;;?((?P<client_host>{_HOST}):)?(?P<client_port>{_PORT}))?(;(({_HOST}:)?{_PORT})?)?",
     re.IGNORECASE | re.ASCII,
 )

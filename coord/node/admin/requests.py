@@ -208,8 +208,7 @@ class Admin:
         self, conn: Connection, xid: int, request: rq.Admin, is_current: bool
     ) -> None:
         """Authorize and forward a user's request once this server has caught up with the leader.
-        The leader does not check permissions, so they must be checked here against current
-        accounts."""
+        The leader does not authorize forwarded requests, so this check needs current accounts."""
         try:
             if not is_current:
                 raise NotLeaderError("this server cannot confirm the user's roles; try again")
@@ -360,8 +359,8 @@ class Admin:
             if not self._views.revision:
                 probe["is_empty"] = True
             return [{**probe, "members": [], "login_required": True}]
-        # Include the history (a disk read) and the certificate subjects (possibly long) only on
-        # request, because clients also fetch the status while they connect.
+        # Include how far back history reaches (a disk read) and the certificate subjects (possibly
+        # long) only on request, because clients also fetch the status while they connect.
         if arguments.get("history") and not status["is_stuck"]:
             status["history"] = self._views.history_reach()
         if status.get("tls") and not arguments.get("subjects"):
@@ -586,8 +585,8 @@ def _checking_arguments(op: int) -> Iterator[None]:
 def _encodable(field: Any, states: list[Any]) -> Generator[None, None, Any]:
     """Prepare the first field of a reply so that encoding the reply does not block the event loop.
 
-    ``states`` are the znode states inside ``field``. If their ACLs and ``who`` lists have many
-    entries in total, encode ``field`` in steps and return the result. Otherwise return ``field``.
+    ``states`` are the znode states inside ``field``. If they hold many ACL entries and writer names
+    in total, encode ``field`` in steps and return the result. Otherwise return ``field``.
     """
     counts = (len(it["acl"]) + len(it.get("who") or ()) for it in states if it)
     if any(it > LOADED_AT_ONCE for it in accumulate(counts)):

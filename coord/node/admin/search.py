@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 STEP_BYTES: Final = 16 * KIB
 """A value is searched in chunks of at most this size."""
 _BYTES_PER_WORK: Final = 64
-"""The number of searched bytes that count as one unit of work for ``View.spend``. The value is
-small enough that the search yields at every chunk of STEP_BYTES."""
+"""The number of searched bytes that count as one unit of work for ``View.spend``. It is small
+enough that the search yields at every chunk of STEP_BYTES."""
 PAGE_WORK: Final = 20_000
 """A page ends after this much work, so that the client soon gets the matches found so far. Each
 znode counts as 1, and so does each KiB of its path and value."""
@@ -38,7 +38,7 @@ _VALUE_WORK: Final = 9
 PAGE_BYTES: Final = 256 * KIB
 """A page ends once the paths of its matches have this total length."""
 CONTEXT_CHARS: Final = 30
-"""The most characters that an excerpt shows on each side of the match."""
+"""The most characters of a value that an excerpt shows on each side of the match."""
 
 _PATH_PIECE: Final = re.compile(r".{1,512}[^%]{0,2}", re.DOTALL)
 """Splits a long path into pieces to decode, never inside a percent escape."""
@@ -158,7 +158,7 @@ def _percent_decoded(path: str) -> Iterable[bytes]:
 
 
 def _excerpt(text: str, start: int, end: int) -> list[str]:
-    """Return [before, match, after], given the match's bounds in the case-folded ``text``."""
+    """Return [before, match, after], given the match's bounds in ``text.casefold()``."""
 
     def folded_length(chars: int) -> int:
         return len(text[:chars].casefold())
