@@ -1,4 +1,4 @@
-"""Znode metadata. Both protocols and the disk use ZooKeeper's 68-byte big-endian ``Stat``."""
+"""Znode metadata. A ``Stat`` is sent and stored in ZooKeeper's 68-byte big-endian format."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class CreateMode(IntEnum):
     CONTAINER = 4
     """The znode is deleted some time after its last child has been deleted."""
     PERSISTENT_TTL = 5
-    """The znode is deleted once it has no children and its data is ``ttl_s`` seconds old."""
+    """The znode is deleted once it has no children and its data is older than its TTL."""
     PERSISTENT_SEQUENTIAL_TTL = 6
     """Like :attr:`PERSISTENT_TTL`, with a number appended as for :attr:`PERSISTENT_SEQUENTIAL`."""
 
@@ -102,8 +102,8 @@ class Stat(NamedTuple):
     pzxid: int
     """The revision that last created or deleted a child, or else ``czxid``.
 
-    Locks have one exception. If the cluster creates the ``holder`` znode for a waiter, its
-    ``pzxid`` is the ``czxid`` of the waiter's znode."""
+    When the cluster grants a lock by creating a ``holder`` znode, that znode's ``pzxid`` is instead
+    the ``czxid`` of the waiter's znode."""
 
     def pack(self) -> bytes:
         """The 68-byte wire and disk form."""
@@ -116,5 +116,5 @@ class Stat(NamedTuple):
 
     @property
     def children_created(self) -> int:
-        """Counter that numbers sequential children."""
+        """The sequence number for the next sequential child."""
         return children_created(self.cversion, self.num_children)

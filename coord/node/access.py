@@ -73,7 +73,7 @@ class Measurements(NamedTuple):
 
 
 class NodeAccess:
-    """A node's client-facing parts, read access to its state, and backups."""
+    """Lets callers use a node's client-facing components, read its state and take snapshots."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
