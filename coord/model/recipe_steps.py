@@ -1,9 +1,9 @@
 """The algorithm of locks, elections and groups, shared by the client library and the HTTP API.
 
-Each client queues with a *contender*, an ephemeral sequential znode such as ``c-0000000007``, and
-waits for the contender before it. The client at the head of the queue creates the ephemeral znode
-``holder``, provided that its contender still exists. ``holder`` alone decides who owns the lock,
-and its revision is the fencing token.
+In a lock or election, each client queues with a *contender*, an ephemeral sequential znode such as
+``c-0000000007``, and waits for its predecessor. The first in the queue creates the ephemeral znode
+``holder``, if its contender still exists. ``holder`` alone decides who owns the lock, and its
+revision is the fencing token.
 
 There are two shortcuts. A client can take a free lock by creating both znodes in one transaction.
 When a lock is released, the cluster may itself create ``holder`` for the next contender, if that
@@ -254,7 +254,7 @@ class RecipeSteps:
     async def position(self, contender: str, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Position:
         """Where the contender is in the queue. Raises PlaceLostError, ForeignPathError.
 
-        A stale listing is safe, because the set of contenders ahead only shrinks.
+        A stale listing that includes the contender is safe: the queue ahead only shrinks.
         """
         names = await self._names(level)
         queue = await self._queue_of(names)
@@ -381,7 +381,7 @@ class RecipeSteps:
             operations = [*conditions]
             operations += [rq.Create(join(self.path, n), data, acl, int(m), 0) for n, m in znodes]
             if self._acl is not None and znodes[-1][0] == HOLDER:
-                # The client must be able to read ``holder``, to notice if it loses the lock.
+                # This verifies READ permission, which the client needs to notice losing the lock.
                 operations.append(rq.Check(join(self.path, HOLDER), -1))
             return await self.channel.write(rq.Multi(tuple(operations)))
 

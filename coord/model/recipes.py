@@ -1,7 +1,7 @@
 """The znode layout of recipes, and detection of other libraries' recipes by znode name.
 
-kazoo, Curator and coord each queue only behind their own contenders, so two libraries could grant
-the same lock at once. coord's locks, elections and groups therefore check for foreign znodes.
+kazoo, Curator and coord name their lock znodes differently, so two libraries could grant the same
+lock at once. coord's locks, elections and groups therefore check for foreign znodes.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def drain_marker_of(service: str, instance_id: str) -> str:
 
 
 def is_drain_marker(name: str, stat: Stat) -> bool:
-    """Whether a child of a group is an operator's drain marker. Members are ephemeral."""
+    """Whether a child of a group is a drain marker, rather than a similarly named member."""
     return name.startswith(DRAIN_PREFIX) and not stat.ephemeral_owner
 
 

@@ -151,7 +151,7 @@ class Guard(NamedTuple):
 
 class Refuse(NamedTuple):
     """Inside Multi: fail with ``code``. The server substitutes this for a rejected operation, so
-    that earlier errors take precedence. It also replaces skipped operations or a whole write."""
+    that earlier errors take precedence. A Multi of one Refuse can replace a whole write."""
 
     code: int
     reason: str
@@ -207,9 +207,9 @@ class GetAcl(NamedTuple):
 
 
 class MultiRead(NamedTuple):
-    """Reads at one revision, which normally fail independently.
+    """Perform several reads at one revision.
 
-    Replies one (code, *body) for each.
+    Replies one (code, *body) for each, so reads can fail individually.
     """
 
     reads: tuple[Get | Children, ...]
@@ -233,7 +233,7 @@ class WhoAmI(NamedTuple):
 
 
 KERBEROS: Final = "kerberos"
-"""The scheme whose credential is a GSS-API token, and the name of the login method."""
+"""The name of the Kerberos scheme and login method, whose credential is a GSS-API token."""
 
 
 class Auth(NamedTuple):
@@ -280,7 +280,7 @@ class Takeover(NamedTuple):
 
 
 class Close(NamedTuple):
-    """End the session: one entry deletes all its ephemerals."""
+    """End the session. One log entry deletes all its ephemerals."""
 
 
 class Watch(NamedTuple):
@@ -353,7 +353,10 @@ class SetWatches(NamedTuple):
 
 
 class Reconfig(NamedTuple):
-    """ZooKeeper's reconfig. ``version`` −1: any. Replies (data, stat) of /zookeeper/config."""
+    """ZooKeeper's reconfig. Replies (data, stat) of /zookeeper/config.
+
+    ``version`` is the expected configuration version; −1 matches any.
+    """
 
     joining: str
     leaving: str
