@@ -23,7 +23,7 @@ WEIGHT_MAX: Final = 256
 """The largest weight that HAProxy accepts. The other supported load balancers accept more."""
 TAGS_MAX: Final = 256
 META_BYTES_MAX: Final = 8_192
-"""This limit normally leaves room in the record for the longest ``failure`` text."""
+"""The limit on an instance's metadata as JSON. It is meant to leave room for ``failure``."""
 FAILURE_CHARACTERS_MAX: Final = 500
 RECORD_BYTES_MAX: Final = 16_384
 BY_ADDRESS: Final = "@"

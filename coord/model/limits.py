@@ -19,7 +19,7 @@ DATA_BYTES_MAX: Final = 0xFFFFF
 VALUE_BYTES_MAX: Final = 16 * MIB
 """The largest value that the tree stores. To write one, raise ``zookeeper.request_bytes_max``."""
 INLINE_DATA_BYTES_MAX: Final = 1 * KIB
-"""Larger values are stored separately, so that creating a child does not rewrite them."""
+"""Larger values are stored outside the znode's record, which creating a child rewrites."""
 ACL_ID_BYTES_MAX: Final = 1_024
 ACL_ENTRIES_MAX: Final = 65_536
 ACL_BYTES_MAX: Final = 1 * MIB
@@ -31,8 +31,8 @@ TXN_OPERATIONS_MAX: Final = 1_000
 TXN_BYTES_MAX: Final = 1 * MIB
 TXN_HISTORY_BYTES_MAX: Final = 64 * MIB
 """The default of ``limits.multi_bytes_max``, which bounds the results of a multiRead and the
-history written by one transaction. A short command can change a znode with a large ACL a thousand
-times, and history stores every state.
+history written by one transaction. History stores every state, so even a short transaction can
+write many copies of a large ACL.
 """
 MULTI_BYTES_CEILING: Final = 1024 * MIB
 """The highest setting of ``limits.multi_bytes_max``."""
@@ -75,7 +75,7 @@ SECRET_BYTES: Final = 16
 
 # --- history ------------------------------------------------------------------------------------
 JOURNAL_BLOCK_ENTRIES: Final = 64
-"""Entries per journal record, aligned by index, so that every replica splits at the same index."""
+"""Log entries per journal block. Blocks end at multiples of this, so all replicas split alike."""
 SESSION_FOLD_ENTRIES: Final = 1_024
 """Sessions are checkpointed at log indexes that are multiples of this. Later changes are
 recovered from the journal."""
@@ -104,10 +104,10 @@ pausing reads from the socket."""
 CONNECTION_OUTBOX_BYTES_MAX: Final = 16 * MIB
 """A connection is closed if its send buffer exceeds this plus room for a large reply or event."""
 NODE_WRITES_IN_FLIGHT_MAX: Final = 20_000
-"""With this many pending writes, a server rejects native writes as Overloaded. Session commands are
-exempt."""
+"""With this many pending writes, a server rejects native writes as Overloaded. Sessions can still
+open and close."""
 NODE_BYTES_IN_FLIGHT_MAX: Final = 16 * MIB
-"""The size limit on a server's pending writes that are exempt from its write window (see
+"""The limit on the total size of a server's pending writes that bypass flow control (see
 ``coord.node.gateway.writes.window``)."""
 REPLY_BURST_BYTES: Final = 1 * MIB
 """If a socket has more unsent bytes than this, most further requests wait for it to drain."""
