@@ -1,6 +1,6 @@
 """CoordError and its main subclasses.
 
-A RequestError is a rejection of a request. ConnectionLostError and OperationTimeoutError mean that
+A RequestError says why a request failed. ConnectionLostError and OperationTimeoutError mean that
 no result arrived.
 """
 
@@ -30,7 +30,7 @@ class CoordError(Exception):
     :meta private:
     """
     missing_grant: tuple[str, str] | None = None
-    """On the server, the (access, path) that the user's roles lack, for its log.
+    """The (access, path) that the user's roles lack, for the server's log.
 
     :meta private:
     """
@@ -50,7 +50,7 @@ class CoordError(Exception):
 
 
 class RequestError(CoordError):
-    """The request was rejected. Nothing was changed, unless ``definite`` is False."""
+    """The request failed. Nothing was changed, unless ``definite`` is False."""
 
     definite = True
 
@@ -103,7 +103,7 @@ class NotEmptyError(RequestError):
 class SessionExpiredError(RequestError):
     """The session has ended or is unknown, or a recipe has lost its ephemeral znode.
 
-    An ended session's write results are retained for ten minutes.
+    For ten minutes after a session ends, its client can still look up its writes' results.
     """
 
     code = zookeeper_code = -112
@@ -173,8 +173,8 @@ class TransactionError(RequestError):
         super().__init__(message)
         self.results = results
         """One number per operation. The failed operation has its :attr:`~CoordError.code`, earlier
-        operations have 0, and later ones have -2. If a check failed before the transaction ran, the
-        tuple holds just that check's error code.
+        operations have 0, and later ones have -2. An error found before the transaction runs may
+        give just one code.
         """
 
 
@@ -311,7 +311,7 @@ class StorageError(CoordError):
 
 
 class CorruptionError(StorageError):
-    """A checksum or a structure check failed."""
+    """Data is damaged, incomplete or otherwise unusable."""
 
     code = -302
 

@@ -1,6 +1,6 @@
 """Decides whether one ACL leaves a znode more open than another. No I/O.
 
-An ACL covers only its own znode, so a write can expose data although it is permitted.
+A znode's ACL does not protect its children, so a permitted write can still expose data.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class Strength:
     joining: int = 0
     """How many learners will be promoted automatically. The other learners are observers."""
     unready: tuple[int, ...] = ()
-    """Voters that are up but do not count, for example because they have not caught up."""
+    """Voters that are up but that a quorum cannot count on, such as lagging ones."""
 
     @property
     def majority(self) -> int:

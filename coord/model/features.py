@@ -14,7 +14,8 @@ LIMITS_LEVEL: Final = 2
 """Adds the ``LEVEL_2`` limits, null data, sequential containers and writes that span several log
 entries."""
 PUBLISHING_LEVEL: Final = 2
-"""Adds a member's ``publish_client`` and ``election_port``."""
+"""Adds the member fields ``publish_client`` and ``election_port``, which affect what
+/zookeeper/config shows."""
 HISTORY_DROP_LEVEL: Final = 3
 """Adds the command that drops history."""
 BACKUP_GRANT_LEVEL: Final = 3

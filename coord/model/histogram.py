@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 
 class Histogram:
-    """Counts values by upper bound. One thread may record while others read."""
+    """Counts values in buckets. One thread may record while others read."""
 
     __slots__ = ("bounds", "counts", "total")
 

@@ -74,7 +74,8 @@ def _resolved(
         check_path(request.path, sequential=True)
     except BadArgumentsError:
         return request
-    path = parent_of(request.path + "0")  # "0" stands for a sequence number after a final slash.
+    # A sequential path may end in a slash, so append "0" as its sequence number.
+    path = parent_of(request.path + "0")
     if not role_allows(request.path, CREATE, identities):
         return request  # Apply refuses the create. Do not reveal here whether the parent exists.
     parent = tree.acl(path)
