@@ -1,6 +1,6 @@
 """Address and network matching for the ``ip`` ACL scheme (``10.0.0.0/8``, ``fd00::/8``).
 
-Apply calls these functions, so they must be deterministic.
+The state machine uses this matching, so it must be deterministic.
 """
 
 from __future__ import annotations

@@ -34,11 +34,11 @@ class Effect(Enum):
     LOGIN = "login"
     """Presents a credential."""
     SESSION = "session"
-    """Concerns only the caller's own session, connection or existing watches."""
+    """Concerns the caller's own session, connection or existing watches."""
 
 
 ALWAYS_AUDITED: Final = (Effect.WRITE, Effect.CLUSTER_CHANGE, Effect.SENSITIVE_READ, Effect.LOGIN)
-"""The gateway audits other requests only if they are denied or ``audit.reads`` is set."""
+"""Requests with these effects are audited even if they succeed and ``audit.reads`` is off."""
 
 
 class Needs(Enum):
@@ -77,7 +77,7 @@ class Declaration(NamedTuple):
     opcode: int
     effect: Effect
     needs: Needs
-    """For a write or a condition, this decides the results of log entries and must never change."""
+    """Never change this for a write or a condition: replicas check it when they apply the log."""
     audited: tuple[str, ...]
     """The fields to copy into the audit record. Never list a value or a credential."""
 
@@ -133,7 +133,7 @@ class Caller(Enum):
     BACKUP = "backup"
     """An operator, or a user with the backup grant."""
     OPERATOR = "operator"
-    """An operator, as ``authorization.Operators`` defines it."""
+    """The superuser, an admin of /, or a trusted local client (``authorization.Operators``)."""
 
 
 class AdminDeclaration(NamedTuple):
@@ -142,10 +142,10 @@ class AdminDeclaration(NamedTuple):
     effect: Effect
     caller: Caller
     leader_only: bool = False
-    """A follower checks the caller and forwards the request to the leader."""
+    """Whether a follower forwards the request to the leader, after authorizing the caller."""
     waits_for_events: bool = False
-    """The request waits while a watch of its connection replays missed events. Otherwise its reply
-    could show the client a change before the change's event."""
+    """Whether the request waits while a watch on its connection replays missed events. Otherwise
+    its reply could show the client a change before the change's event."""
     masked: tuple[str, ...] = ()
     """Arguments that the audit log must mask, although their names do not suggest a secret."""
 
