@@ -20,7 +20,7 @@ RESTORE: Final = (
 FREE_SPACE: Final = (
     "enlarge the disk, or free space outside the data directory or in its quarantine/"
 )
-"""What to do about a full disk. The server's own files must not be deleted."""
+"""What to do about a full disk. Files that the server uses must not be deleted."""
 
 
 def if_majority_holds_data(action: str) -> str:
@@ -49,7 +49,7 @@ TWO_CLUSTERS: Final = (
     ),
     f"before each of those servers starts again, {rejoin_empty()}",
 )
-"""What to do about two clusters. Both clusters give this advice, so it cannot say which to keep."""
+"""What to do if the servers form two clusters. Both give this advice, so it favours neither."""
 
 UNCONFIRMED_RESTORE: Final = (
     (
@@ -66,7 +66,7 @@ UNCONFIRMED_RESTORE: Final = (
 )
 """The two ways out for a restored server that waits because its peers may hold newer data."""
 UNCONFIRMED_SUFFIX: Final = "".join(f". {it[0].upper()}{it[1:]}" for it in UNCONFIRMED_RESTORE)
-"""UNCONFIRMED_RESTORE as sentences, which end the server's reason for waiting."""
+"""The same advice as sentences, to append to a message about the wait."""
 RESTORED_PREFIX: Final = "restored: "
 IMPORTED_PREFIX: Final = "imported: "
 IMPORT_CONFLICT_PREFIX: Final = "not serving imported data"

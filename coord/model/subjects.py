@@ -53,7 +53,7 @@ def _attribute(found: re.Match[str]) -> str:
         if name in (keyword, oid) and len(value) <= 0xFF:
             head = (tag, len(value)) if len(value) < 0x80 else (tag, 0x81, len(value))
             return f"{oid}=#{(bytes(head) + value).hex()}"
-    # Invalid UTF-8 becomes surrogates, which are not printable.
+    # Invalid UTF-8 becomes surrogates, which ``isprintable`` rejects below.
     text = escaped(value.decode(errors="surrogateescape"))
     if name not in _KEYWORDS or not text.isprintable():
         raise BadArgumentsError(f"cannot convert {found[0]} to coord's RFC 2253 form; {_REMEDY}")

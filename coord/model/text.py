@@ -11,7 +11,7 @@ _UNSAFE: Final = re.compile(
     r"[\x00-\x1f\x7f-\x9f"  # C0 controls, DEL and C1 controls
     r"\u2028\u2029"  # line and paragraph separators
     r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u206f"  # bidirectional and shaping controls
-    r"\ud800-\udfff]"  # surrogates, which are written as raw bytes or cannot be written
+    r"\ud800-\udfff]"  # surrogates, which would fail to encode or be output as raw bytes
 )
 """The characters to escape. Unlike ``str.isprintable``, this allows joiners and Unicode spaces."""
 

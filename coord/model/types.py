@@ -13,11 +13,12 @@ SessionId = NewType("SessionId", int)
 created in read-only mode."""
 
 Generation = NewType("Generation", int)
-"""Grows with every attach of a session; a command of an older generation has no effect."""
+"""A counter that grows when a session is resumed on a new connection. A command of an older
+generation has no effect."""
 
 Seq = NewType("Seq", int)
 """A write's sequence number in its session. The state machine executes a session's writes in this
-order, without gaps or repeats. The numbering restarts when a ZooKeeper client attaches."""
+order, without gaps or repeats. The numbering restarts when a ZooKeeper client reconnects."""
 
 NO_SESSION = SessionId(0)
 

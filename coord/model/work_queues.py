@@ -42,7 +42,7 @@ class DeadLetter(NamedTuple):
     attempts: int
     """How many attempts the item has used."""
     time_ms: int
-    """When the queue gave up on the item, in milliseconds since the epoch."""
+    """When the dead letter's znode was created, in milliseconds since the epoch."""
     path: str
     """The path of the znode that stores the dead letter."""
 
