@@ -1,4 +1,4 @@
-"""Logs rate-limited warnings on the leader for subtrees that exceed their quota."""
+"""Logs rate-limited warnings on the leader about writes that would exceed a subtree's quota."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ class MembershipManager:
         self._driver = driver
         self._own_id = own_id
         self._candidates: dict[NodeId, Member] = {}
-        """Connected servers that, at their last hello, could be added or replace a wiped member."""
+        """The connected servers whose last hello qualified them as new or replacement members."""
         self._shown: dict[NodeId, Member] = {}
         """The incarnation and addresses that this server and each connected peer advertise."""
         self._observers: set[NodeId] = set()
@@ -236,8 +236,8 @@ class MembershipManager:
         """The membership that results from a reconfig request.
 
         ``joining`` maps server ids to True for a voter and False for an observer. Members that are
-        in neither ``joining`` nor ``leaving`` stay if ``keep`` is true. ``addresses`` gives the
-        addresses of new servers that have not connected yet.
+        in neither ``joining`` nor ``leaving`` stay if ``keep`` is true. ``addresses`` is used
+        for new servers that have not connected yet.
 
         Raises BadArgumentsError or MembershipError.
         """

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 
 class SilentSessions:
-    """Tracks the silent sessions. The ``heard_ms`` callback returns when this server last
-    considered a session's client alive, or None if the session is not attached here."""
+    """Tracks the silent sessions. The ``heard_ms`` callback returns the time at which this server
+    last considered a session's client alive, or None if the session is not attached here."""
 
     def __init__(self, store: MemberStore, heard_ms: Callable[[int], int | None]) -> None:
         self._store = store

@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 HISTORY_KEPT_BYTES: Final = 1 * MIB
-"""The amount of history assumed to remain after history is dropped to free space. Some remains
-because the commands that drop history are themselves recorded in it."""
+"""The amount of history that is too small to be worth dropping. It is subtracted when estimating
+how much space dropping the history would free."""
 
 
 class SpaceTracker:
@@ -131,6 +131,7 @@ class SpaceTracker:
         return sum(map(counts, up)) >= majority
 
     def unfit(self) -> set[NodeId]:
-        """The members that have not reported free space, which should not take over as leader."""
+        """The members that should not take over as leader, because they have either reported a
+        shortage of disk space or not reported yet."""
         members = self._raft.membership.members
         return {member.id for member in members if not self._told.get(member.id)}
