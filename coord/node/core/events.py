@@ -29,7 +29,7 @@ class DriverEvents(Protocol):
         """A batch was applied to the tree. Called once per batch, in order."""
 
     def holds_apply(self) -> bool:
-        """Whether applying must pause until earlier watch events have been matched or sent. Call
+        """Whether applying must pause so that the delivery of watch events can catch up. Call
         ``Applier.wake`` when the pause ends."""
         ...
 

@@ -2,8 +2,8 @@
 
 The level is a replicated number that enables new entry types, results and storage layouts. A
 cluster of mixed versions therefore writes nothing that its older members cannot read (guarantee 11
-in docs/guide/guarantees.md). The level is never lowered, so members can be downgraded only until it
-is raised.
+in docs/guide/guarantees.md). The level is never lowered, so a member cannot be downgraded to a
+release that does not support the current level.
 
 With the setting ``upgrade.hold``, an existing cluster's level rises only on an operator's request.
 Each member announces the setting in its hello (handshake message). The leader waits for every
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 class _Support(NamedTuple):
     level: int
-    """The highest level that the member supports, or 0 if no hello has arrived from it."""
+    """The highest level that the member supports, or 0 if that is not known yet."""
     holds: bool
 
 
