@@ -61,11 +61,11 @@ handover was futile."""
 BACKOFF_MS: Final = 60_000
 BACKOFF_DOUBLINGS_MAX: Final = 4
 FOLLOWER_PATIENCE_MS: Final = 10_000
-"""A follower is logged as slow after this long, which spans several bandwidth tests."""
+"""How long a follower must be slow before it is logged. This allows a second bandwidth test."""
 MIXED_PATIENCE_MS: Final = 10_000
-"""The longest that a partly received message counts as a sign of life from the leader, if some
-voter runs an older release that does not measure its links. The largest entry arrives within this
-time at 2 Mbit/s."""
+"""The longest that a partly received message counts as a sign of life from the leader, if a
+connected voter's release does not measure its links. The largest entry arrives within this time at
+2 Mbit/s."""
 
 log = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ class _Term:
         """0 until the handover to this leader proves futile. Then the number of consecutive futile
         handovers, including that one."""
         self.followers: dict[int, int] = {}
-        """Like ``slow_ms``, for each follower that has been slow lately."""
+        """How many ms each follower has been slow. Time at normal speed is subtracted."""
         self.reported: dict[int, str] = {}
 
 
@@ -121,8 +121,8 @@ class SpeedGuard:
         self._led: _Term | None = None
         self._handover: Handover | None = None
         self._trial_until_ms = self._futile = 0
-        """The end of the latest handover's trial period (TRIAL_MS), and the number of consecutive
-        futile handovers before that handover."""
+        """When the trial period (TRIAL_MS) after a slow leader's handover ends, and the number of
+        consecutive futile handovers before that one."""
         self._tolerated_ms = self._tolerated_term = self._tolerated_until_ms = 0
         self._stepped_down_ms: int | None = None
         """When this server stepped down. None once it knows a leader or has reset its blocked
@@ -150,9 +150,9 @@ class SpeedGuard:
     def keeps_waiting(self, peer: NodeId) -> bool:
         """Whether a partly received message counts as a sign of life from ``peer``.
 
-        A follower can normally keep waiting, because a slow leader steps down by itself. If some
-        voter's release does not measure its links, the leader may not notice that it is slow.
-        MIXED_PATIENCE_MS then limits the wait.
+        A follower can normally keep waiting, because a slow leader steps down by itself. If a
+        connected voter's release does not measure its links, the leader may not notice that it is
+        slow. MIXED_PATIENCE_MS then limits the wait.
         """
         if peer != self._raft.leader or not self._monitor.has_older_voter():
             return True

@@ -66,9 +66,9 @@ class LinkStatus:
     peer: int
     round_trip_ms: int
     bytes_per_s: int
-    """A lower bound on the bandwidth. 0 if the last large ping was lost, or none has arrived."""
+    """The estimated bandwidth. 0 if the last large ping was lost, or none has been answered."""
     tested_ago_ms: int | None
-    """The age of the last large ping that arrived, or None if none has."""
+    """The age of the last large ping that the peer answered, or None."""
     losses: int
     """The number of large pings lost since one last arrived."""
 
@@ -115,9 +115,9 @@ class SpeedMonitor:
         self._handover: Handover | None = None
         self._announce_until_ms = 0
         self._usual_probe_ms = self._usual_ping_ms = 0.0
-        """The average round trips to the leader of ReadIndex probes and of pings. A CPU limit can
-        delay every periodic probe equally, so a shared average would rise and hide the longer
-        delays of some pings."""
+        """The average round trip to the leader, kept separately for ReadIndex probes and pings. A
+        CPU limit can delay every periodic probe equally, so a shared average would rise and hide
+        the longer delays of some pings."""
         self._urgent_until_ms = 0
         self._asks_until_ms = 0
         """Until when this server's pings request urgent (frequent) measurements.
@@ -234,8 +234,8 @@ class SpeedMonitor:
             sizes = [0]
             # Send no large ping while no leader is known. If this server was the leader, its
             # followers would take the arriving bytes as a sign of life and delay their election.
-            # Urgent large pings go only between followers, because real load tests the leader's
-            # links.
+            # Urgent large pings go only between followers, because real traffic already tests the
+            # leader's links.
             if leader != NO_NODE:
                 is_between_followers = leader not in (self._id, node)
                 if size := peer.meter.large_size_due(
