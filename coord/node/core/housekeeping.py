@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from coord.store.store import MemberStore
 
 REAP_BATCH: Final = 128
-"""The most expired TTL znodes and empty containers that one call of ``reap`` proposes to delete."""
+"""One call of ``reap`` proposes to delete at most this many expired TTL znodes and empty
+containers."""
 UNFLUSHED_CHECKS_MAX: Final = 60
 """The tree is flushed once changes have stayed unflushed for this many calls of ``check``, which
 runs once a second."""
@@ -96,9 +97,9 @@ class Housekeeping:
             on_done(outcome)
 
         self._awaits_flush = False
-        # Protect the snapshots that are being sent, because a new one deletes older ones. Reading a
-        # chunk also protects its snapshot, but a slow transfer may have read none since the last
-        # snapshot.
+        # Mark the snapshots that are being sent, so that the new snapshot does not displace them.
+        # Reading a chunk also sets the mark, but each new snapshot resets it, and a slow transfer
+        # may have read no chunk since then.
         for meta in self._driver.raft.snapshots_in_transfer():
             self._store.snapshots.note_sending(meta.checksum)
         # The snapshot must include entry ``index``, the last one applied when the snapshot was

@@ -4,7 +4,7 @@ A *lock path* is the parent znode of a lock's contenders. The lock recipe create
 value, the *mark*, which identifies it as a lock. The leader deletes unused lock paths with ordinary
 conditional transactions, which servers of any release can apply.
 
-A client of coord 0.1.0 fails if its lock path vanishes. When such a client requests a lock,
+A client of coord 0.1.0 can fail if its lock path vanishes. When such a client requests a lock,
 ``keep_lock_path`` tries to exempt the path from deletion, or to recreate it if it is missing.
 """
 
@@ -41,8 +41,8 @@ _RESTORED_DEPTH_MAX: Final = 16
 """The most paths that ``keep_lock_path`` creates again for one lock request: the lock path, and any
 ancestors that are lock paths too."""
 _DELETION_RECORDS_MAX: Final = 2
-"""The most separate journal records that the changes of a lock path's deletion can occupy: one for
-setting the ACL and one for deleting the znode."""
+"""Deleting a lock path makes two changes: it sets the ACL and deletes the znode. The journal
+therefore needs at most this many extra records to store them."""
 _CONTENDER_SUFFIX: Final = f"/{CONTENDER}"
 
 
