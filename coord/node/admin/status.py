@@ -140,8 +140,8 @@ class NodeStatus:
     network: ServerNetwork | None = None
     lag: Lag = field(default_factory=Lag)
     earlier_commit: int | None = None
-    """The commit index of a moment ago. Servers of older releases report no ``lag``, so they
-    normally count as caught up if they have applied this index."""
+    """An index that covers what was committed a moment ago. Servers of older releases report no
+    ``lag``, so they normally count as caught up if they have applied this index."""
     speeds: SpeedStatus | None = None
     """This voter's measurements of its disk and links."""
     slow: tuple[SlowServer, ...] = ()
@@ -266,8 +266,8 @@ def write_refusal(node: StatusSource) -> Fault:
     if spaces.accepts_writes() and spaces.cluster_has_space:
         return Fault()
     if not spaces.is_over_quota:
-        # A server that has just started knows nothing about the other servers' disks, so it claims
-        # no shortage until a leader has reported on those disks.
+        # A server that has just started knows nothing about the other servers' disks, so it waits
+        # for a leader's report before it blames them.
         no_majority = "disk: no majority of the voters has enough free space"
         return Fault(no_majority, Cause.DISK) if spaces.has_leader_reported else Fault()
     # The quota is exceeded. If this server's disk is full as well, ``space.reason`` mentions only
@@ -285,9 +285,9 @@ def _digest(node: StatusSource) -> DigestStatus | None:
 def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, ...]:
     raft = node.raft
     progress = raft.statistics().progress
-    # If a follower's match index is 0, count its lag as the leader's whole log plus one entry for
-    # the snapshot. Counting from 0 would give a huge lag, because log indexes can start near 10**15
-    # after an import or a restore.
+    # If a follower's match index is 0, count its lag as the leader's whole log, plus one entry if
+    # it needs a snapshot. Counting from 0 could give a huge lag, because log indexes can start near
+    # 10**15 after an import or a restore.
     before_snapshot = max(0, node.store.log.first_index() - 2)
     matches = {follower.id: follower.match or before_snapshot for follower in progress}
     silent = {follower.id for follower in progress if not follower.recently_active}

@@ -1,4 +1,4 @@
-"""Applies committed log entries to the tree as a job, so that the event loop keeps running.
+"""Applies committed log entries to the tree in steps, so that the event loop keeps running.
 
 Between batches, the applier advances the flush of the tree. It also reports when the read index of
 a linearizable read has been applied. A session's write may be proposed while its earlier reads are
@@ -43,8 +43,8 @@ APPLY_CHANGES_MAX: Final = 1_000
 """A soft limit on the znode changes in a batch. The limit on bytes is not enough, because one short
 command that ends a session can delete 50,000 ephemeral znodes."""
 FLUSHED_BYTES_MAX: Final = 256 * KIB
-"""``when_flushed`` leaves a backlog of up to this size for its callback to flush. Flushing more at
-once would delay the event loop."""
+"""The most unflushed bytes for which ``when_flushed`` runs its callback immediately. The callback
+flushes them in one step, and flushing more would delay the event loop."""
 FLUSH_POLL_MS: Final = 2
 """How often an otherwise idle loop checks on a flush that runs on a thread."""
 READS_WAITING_MAX: Final = 10_000
@@ -144,7 +144,7 @@ class Applier:
     def when_flushed(self, then: Callable[[], None]) -> None:
         """Flush the applied changes in steps, and call ``then`` after the flush or a storage error.
 
-        A backlog of at most FLUSHED_BYTES_MAX is left for ``then``, which is called at once.
+        If at most FLUSHED_BYTES_MAX are unflushed, just call ``then``, which can flush them itself.
         """
         machine = self._store.machine
         if self._store.tree.unflushed_bytes <= FLUSHED_BYTES_MAX:
@@ -199,7 +199,7 @@ class Applier:
                 break
             yield sleep_ms
         if self._apply_failures and not self.has_work():
-            # Failed work stays pending. No work is left, so a retry must have succeeded.
+            # Work that fails stays pending, so having no work means that the failures are over.
             self._apply_failures = 0
         self._has_job = False
 
