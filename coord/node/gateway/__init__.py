@@ -1,6 +1,7 @@
-"""Serves client connections. A request takes this path::
+"""Serves client connections. Typical requests take these paths::
 
-    socket → dispatch → read, job, or write window → log → apply → events → replies
+    read:  socket → dispatch → lookup or job → reply
+    write: socket → dispatch → Raft log → apply → watch events → reply
 
 ``gateway`` builds the components and manages connections, ``dispatch`` keeps each session's
 requests in order, and ``results`` handles batches of applied entries.

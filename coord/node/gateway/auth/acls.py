@@ -43,7 +43,7 @@ def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, 
         if not isinstance(acl, str):
             room -= sum([len(entry.id) for entry in acl])
             room -= ADDED_ENTRY_BYTES * max(0, len(acl) - len(operation.acl))
-            entries += len(acl) + 4  # The operation itself costs as much as a few entries.
+            entries += len(acl) + 4  # An operation takes as long as a few ACL entries.
         if room < 0:
             text = "write is too large once its ACLs are expanded; split it"
             raise TooLargeError(text).at_limit("write_size")

@@ -58,7 +58,7 @@ _ALWAYS: Final = with_effect(*ALWAYS_AUDITED)
 _HAS_PARTS: Final = needing(Needs.EACH_PART)
 _MASK: Final = "***"
 _SECRET_NAME: Final = re.compile("passw|secret|token|credential", re.IGNORECASE)
-"""Matches part of an argument's name, so that a new one such as ``old_password`` is masked too."""
+"""Detects secret arguments by part of their name, so that future ones are masked too."""
 _TOKEN: Final = re.compile(r"(coord_[0-9a-f]{16}_)[0-9a-f]+")
 _OPCODES: Final = {number: name.lower() for name, number in vars(rq).items() if type(number) is int}
 
@@ -77,8 +77,8 @@ class Sink(Protocol):
 
 class Audit:
     """The audit log of one server. It records denied requests and the kinds of request in
-    ALWAYS_AUDITED. If ``reads`` is true, it also records other requests, except heartbeats and HTTP
-    health probes."""
+    ALWAYS_AUDITED. If ``reads`` is true, it also records ordinary reads, watches and session
+    requests, but not heartbeats."""
 
     def __init__(self, sink: Sink, *, reads: bool) -> None:
         self.sink = sink
@@ -109,7 +109,7 @@ class Audit:
         self, conn: Connection, request: Any, revision: int, code: int, detail: Any
     ) -> None:
         """Record a request's result, if it is audited. After a success, ``detail`` is the reply's
-        body. After a failed transaction, ``detail`` has each operation's result code."""
+        body. After a TransactionError, it has the operations' result codes."""
         kind, has_body = type(request), code == OK
         codes: Sequence[int] = ()
         if code == TransactionError.code and isinstance(detail, list | tuple):
@@ -142,7 +142,7 @@ class Audit:
 
 
 def disclosure_fields(disclosure: Disclosure) -> Record:
-    """Return the keys of a record that say which values the client has received.
+    """Return the record fields that say which znode values the client may have learned.
 
     A search of the audit log would miss a path that ``clip`` had shortened or masked. For such a
     path, ``values_under`` instead lists an ancestor that needs no clipping.

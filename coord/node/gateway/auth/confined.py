@@ -31,8 +31,8 @@ _HAS_PARTS: Final = needing(Needs.EACH_PART)
 
 
 def screened(conn: Connection, request: Any) -> Any:
-    """Return ``request`` if the connection's login and roles permit it, and otherwise the
-    NoAuthError to reply with."""
+    """Check the connection's login and roles before a request's handler runs, which may check more.
+    Return ``request``, or the NoAuthError to reply with."""
     kind, who = type(request), conn.identities_here
     if conn.needs_login and kind not in _BEFORE_LOGIN:
         return NoAuthError(authorization.login_required(conn.identities or ()))

@@ -69,9 +69,9 @@ def of_reply(request: Any, body: Any) -> Disclosure:
 
 
 def of_comparisons(request: Any, codes: Sequence[int] = ()) -> Disclosure:
-    """Return the znodes whose values a transaction has compared, since its outcome reveals them.
+    """Return the znodes whose values a transaction may have compared, and so partly revealed.
 
-    If the transaction failed, ``codes`` has each operation's result code. Operations after the
+    ``codes`` has a failed transaction's per-operation result codes, if known. Operations after the
     failed one have not run.
     """
     if type(request) is not rq.Multi:

@@ -18,7 +18,7 @@ QUEUED_MAX: Final = 5_000
 
 
 class HashQueue:
-    """Takes queued work from each source (``source_of``) in turn, so that none starves the rest."""
+    """Runs work from each client host or network in turn, so that none starves the rest."""
 
     def __init__(self, offload: Offload) -> None:
         self._offload = offload

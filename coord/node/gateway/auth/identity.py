@@ -1,7 +1,6 @@
 """Derives identities from credentials and validates ACLs.
 
-Both happen before a command enters the log. ``verifier`` checks the credentials of replicated
-users.
+Both happen before a command enters the log. ``verifier`` checks the credentials of user accounts.
 """
 
 from __future__ import annotations
@@ -124,7 +123,7 @@ def _is_valid(entry: Acl) -> bool:
 
 
 def user_names(identities: Sequence[Identity]) -> list[Identity]:
-    """Return whoAmI's (scheme, user name) pairs, without hashes or PROOF and SCOPE identities."""
+    """Return the identities for display, without password hashes, login proofs or role grants."""
     return [
         (scheme, name.partition(":")[0] if scheme == "digest" else name)
         for scheme, name in identities
