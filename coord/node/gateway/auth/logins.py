@@ -97,7 +97,7 @@ class Logins:
 
     def _check_ensemble(self, conn: Connection, xid: int, name: str) -> None:
         """Handle an Auth request of the scheme "ensemble", in which a client names the cluster that
-        it expects. Close the connection if that is another cluster."""
+        it expects. A mismatch with the configured names closes the connection."""
         names = self._settings.ensemble_names
         if not name or not names or name in names:
             self._replies.reply(conn, xid)
@@ -167,7 +167,7 @@ class Logins:
 
     def postpone(self, conn: Connection) -> None:
         """Stop ``lost`` from ending the session of a client whose credential the server was too
-        busy to check. The client will reconnect and try again."""
+        busy to check, so that the client can try again."""
         self._anonymous.pop(conn, None)
 
     def adopt(self, conn: Connection, proven: Proven) -> None:
@@ -256,10 +256,10 @@ class Logins:
     def lost(self, conn: Connection) -> None:
         """Forget a closed connection, and possibly end its session.
 
-        If an attached ZooKeeper client still needs a login and is not logging in, its session is
-        ended if this connection opened it or missed the login deadline (but see ``postpone``). This
-        stops a client whose credential was revoked from keeping its locks by reconnecting again and
-        again.
+        If an attached ZooKeeper client still needs a login, its session is ended if this connection
+        opened it or missed the login deadline. Otherwise a revoked client could keep its locks by
+        reconnecting repeatedly. A client is spared if the server is still checking its credential,
+        or was too busy to check it.
         """
         self.refused.lost(conn)
         self.in_use.release(conn)

@@ -24,8 +24,8 @@ class _Rate(NamedTuple):
 PER_USER: Final = _Rate(10, 5_000)
 """The limit on guesses for one user name from one source address."""
 PER_SOURCE: Final = _Rate(50, 1_000)
-"""The limit on guesses from one source address, across user names. ``Throttle.succeeded``
-describes an exemption."""
+"""The limit on guesses from one source address, across user names. Names with a remembered login
+from that address are exempt."""
 
 
 def source_of(address: str) -> str:
@@ -44,8 +44,8 @@ def _source_of_host(text: str) -> str:
 class Throttle:
     """A set of token buckets.
 
-    The methods take the user's ``name``, or None for a Kerberos token, which reveals its user only
-    if it is valid.
+    A ``name`` argument is the user's name, or None for a Kerberos token, which reveals its user
+    only if it is valid.
     """
 
     def __init__(self) -> None:
@@ -64,7 +64,7 @@ class Throttle:
         return buckets
 
     def check(self, source: str, name: str | None, now_ms: int) -> None:
-        """Raise OverloadedError if a bucket is empty."""
+        """Raise OverloadedError if a bucket for this attempt is empty."""
         for key, rate in self._buckets(source, name):
             wait_ms = self._full_ms.get(key, now_ms) - now_ms - (rate.burst - 1) * rate.interval_ms
             if wait_ms > 0:

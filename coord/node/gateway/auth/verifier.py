@@ -186,7 +186,7 @@ class Verifier:
         def checked(step: kerberos.Step | CoordError) -> None:
             # Catch up with the leader before admitting or refusing a principal. The accounts must
             # be current, because the permission to use Kerberos is not checked again when a write
-            # is applied. A server without a quorum skips the wait, because it must still serve
+            # is applied. A server that considers itself cut off skips the wait, to keep serving
             # `coord status` and read-only sessions.
             if isinstance(step, CoordError) or step.token is not None or self._is_cut_off():
                 conclude(step)
@@ -233,8 +233,7 @@ class Verifier:
                 f" that user's, run `coord user update {shlex.quote(name)} --kerberos`"
             )
         elif self._store.machine.feature_level < KERBEROS_USER_LEVEL:
-            # A server of an older release would not restrict this login's writes by the user's
-            # roles.
+            # An older server would treat this login as revoked when applying its writes.
             return f"user {name} needs feature level {KERBEROS_USER_LEVEL} to use Kerberos"
         return ""
 
@@ -277,7 +276,7 @@ class Verifier:
         The credential may be newer than the accounts that this server has applied. If the accounts
         change during the wait, the credential is checked once more. If the server fails to catch
         up, it asks the client to retry, because a refusal can cost the client its session. A server
-        without a quorum refuses the credential anyway, because it must still answer `coord status`.
+        that considers itself cut off refuses anyway, because it must still answer `coord status`.
         """
 
         def decide(is_confirmed: bool) -> None:

@@ -1,1 +1,1 @@
-"""Holds the state that all parts of the gateway share."""
+"""Holds state that is shared between parts of the gateway."""
