@@ -30,8 +30,8 @@ class Phase(IntEnum):
     """No new request is served. The client may still be sent the reason for closing, or the
     watch events and replies that are already queued in ``EventQueues``."""
     READ_ONLY = 4
-    """The server is cut off (``Liveness.is_cut_off``) and refuses writes; the session is not
-    attached."""
+    """ZooKeeper's read-only mode, offered while no leader confirms this server's heartbeats in
+    time. The session is not attached."""
 
 
 class Pause(IntEnum):
@@ -61,7 +61,8 @@ class Pause(IntEnum):
     EVENTS = 512
     """Replies are queued behind unsent watch events, and their size exceeded REPLY_BURST_BYTES."""
     UNCONFIRMED = 1024
-    """A ZooKeeper client's output is held back because heartbeats are not confirmed in time."""
+    """A ZooKeeper client's output is held back because the leader's heartbeat confirmations
+    are late."""
 
 
 InFlight = tuple[int, int, bytes, int]
@@ -166,14 +167,14 @@ class Connection:
         self.generation = 0
         self.timeout_ms = 0
         self.takeover_ms = 0
-        """How long the client has to reconnect after closing its socket. 0 means the normal
-        timeout."""
+        """How soon to expire the session if the client closes its socket and does not reconnect.
+        0 means the normal timeout."""
         self.heard_ms = 0
         """When the client's current silence began, usually at its last request. Taken from
         ``Liveness.now_ms``, a cached monotonic time that can be slightly old."""
         self.confirmed_ms = 0
         """The time of the session's latest heartbeat that a leader has confirmed, or initially the
-        time when the connection opened. The session's timeout starts no earlier than this."""
+        connection's opening time. In phase ATTACHED, the session's timeout starts no earlier."""
         self.identities: tuple[Identity, ...] | None = None
         """The identities that the client has proven, if any. Znode writes carry them."""
         self._identities_here = identities_of_address(address)
@@ -270,7 +271,7 @@ class Connection:
         self.session = session
 
     def silence(self) -> None:
-        """Stop serving requests and sending replies. Queued requests stay until ``mark_closed``."""
+        """Stop serving requests and sending replies. Keep the queued requests."""
         self.is_leaving = self.phase is Phase.ATTACHED and self.is_close_next
         self.phase = Phase.CLOSED
         self.pause(Pause.CLOSED)
@@ -372,8 +373,7 @@ class Connection:
         self.in_flight.clear()
 
     def owe(self, seq: int, size: int) -> None:
-        """Record that the result of write ``seq`` occupies ``size`` bytes until it is
-        acknowledged."""
+        """Count ``size`` bytes of stored results until write ``seq`` is acknowledged."""
         if self.owed is _NOTHING:
             self.owed = deque()
         self.owed.append((seq, size))

@@ -28,8 +28,8 @@ LONG_LIVED_MS: Final = 100 * 86_400_000
 as critical. Connections often outlast a 90-day cert-manager certificate, and the server cannot see
 the renewal. The alert rules make the same exception."""
 RECENT_MS: Final = 5 * 60_000
-"""How long an expiring token, or a certificate due for renewal, counts as in use after it was
-presented. Many HTTP clients and commands have disconnected again by the next metrics scrape."""
+"""How long a token with an expiry time, or a certificate due for renewal, counts as in use after it
+was presented. Many HTTP clients and commands disconnect before the next metrics scrape."""
 RECENT_MAX: Final = 1_000
 
 
@@ -57,8 +57,8 @@ class CredentialsInUse:
         """Each holder's certificate, or None if it is short-lived."""
         self._tokens: dict[object, Credential] = {}
         self._recent: OrderedDict[tuple[str, Credential], int] = OrderedDict()
-        """When each expiring token, and each certificate due for renewal, was last presented,
-        oldest first."""
+        """When each token with an expiry time, and each certificate due for renewal, was last
+        presented, oldest first."""
 
     def add_certificate(self, holder: object, certificate: Credential) -> bool:
         """Note the certificate of a connection. Returns False if the holder is already known."""
@@ -73,7 +73,7 @@ class CredentialsInUse:
         return True
 
     def add_login(self, proven: tuple[Identity, ...], holder: object = None) -> None:
-        """Forget the holder's earlier token. If this login used an expiring token, record it."""
+        """Forget the holder's earlier token. Record this login's token if it has an expiry time."""
         self._tokens.pop(holder, None)
         if method_of(proven) == "token" and self._accounts().expiry_ms(proven):
             key = value_of(PROOF, proven).removeprefix("token:")
@@ -88,7 +88,7 @@ class CredentialsInUse:
         self._tokens.pop(holder, None)
 
     def certificates(self) -> list[Credential]:
-        """Return the certificates to report, named by subject. There may be duplicates."""
+        """Return the certificates to report. There may be duplicates."""
         return [*filter(None, self._certificates.values()), *self._presented("certificate")]
 
     def tokens(self) -> list[Credential]:
