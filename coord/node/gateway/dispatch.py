@@ -79,7 +79,7 @@ class Service(Protocol):
 
 
 class Dispatcher:
-    """Passes each request to its handler as soon as session order and the time slice allow."""
+    """Passes requests to their handlers, and queues those that must wait."""
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class Dispatcher:
                 self._replies.close(conn)
                 return
         elif conn.phase is Phase.READ_ONLY:
-            # This server has no quorum, but it may still get the heartbeat through to a leader.
+            # Even in read-only mode, this server may get the heartbeat through to a leader.
             self._liveness.heard(conn.session)
         self._traffic.received(conn, items, now_ms)
         asked, burst = self._traffic.asked, 0
@@ -383,5 +383,5 @@ def _needs_round(request: Any) -> bool:
         return bool(request.level == _LINEARIZABLE)
     if kind is rq.Watch:
         return request.resume is None
-    # A reconfig needs the latest /zookeeper/config, because it checks that znode's version and ACL.
+    # A reconfig checks the configuration version and the ACL of the latest /zookeeper/config.
     return kind is rq.Sync or kind is rq.ListWatch or kind is rq.Reconfig

@@ -39,7 +39,7 @@ class AdminService(Service, Protocol):
     """Serves administrative requests. ``coord.node.admin`` implements it."""
 
     def on_account_change(self, applied: Applied) -> None:
-        """Answer the request behind an applied user, role or token change, if it was made here."""
+        """Handle an applied user, role or token change, for which a client may be waiting."""
 
     def lost(self, conn: Connection) -> None:
         """Forget the calls to other servers made for a closed connection."""
@@ -106,7 +106,8 @@ class Gateway:
 
     @property
     def is_cut_off(self) -> bool:
-        """See ``Liveness.is_cut_off``."""
+        """Whether this server refuses some requests because its session heartbeats are not
+        confirmed in time."""
         return self.liveness.is_cut_off
 
     def note_refused(self, conn: Connection) -> None:
@@ -139,7 +140,7 @@ class Gateway:
         conn.pause(Pause.CONGESTED)
 
     def drained(self, conn: Connection) -> None:
-        """Resume a connection whose full socket accepts output again."""
+        """Resume a congested connection that accepts output again."""
         if conn.pause_reasons & int(Pause.CONGESTED):
             self._queues.drained(conn)
             if conn.paused and conn.phase is Phase.ATTACHED:
@@ -187,7 +188,7 @@ class Gateway:
 
     def abandon_all(self, reason: str, message: str) -> None:
         """Close every connection like ``end_all``, but send no further replies, because the
-        connections have missed watch events (see ``Replies.abandon``)."""
+        connections may have missed watch events (see ``Replies.abandon``)."""
         for conn in self.connections:
             if conn.phase is Phase.ATTACHING:
                 # Cancel the handshake, because completing it would mark the connection open again.

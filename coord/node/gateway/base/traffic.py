@@ -126,7 +126,7 @@ class NodeTraffic:
         self.role_refusals = RoleRefusals(clock)
         self.sample: Callable[[Any, Items], None] | None = None
         """A callback that is given a connection and its requests as they arrive. It is None
-        unless ``coord top`` has recently asked for a report."""
+        unless a client such as ``coord top`` has recently asked for an activity report."""
         self._clock = clock
         self._received = 0
         self._sent = 0
@@ -158,8 +158,8 @@ class NodeTraffic:
             traffic.asked_ms = self._clock.monotonic_ms()
 
     def answered(self, traffic: Traffic, backlog: int, revision: int) -> None:
-        """Record the latency if the connection's ``backlog`` suggests that the timed request has
-        been answered. Call this only while a request is being timed."""
+        """Record the timed request's latency if ``backlog``, the number of pending requests,
+        suggests that it has been answered. Call this only while a request is being timed."""
         if traffic.received - backlog >= traffic.awaited:
             now_ms = self._clock.monotonic_ms()
             traffic.awaited = 0
@@ -179,13 +179,13 @@ class NodeTraffic:
             self.slow[kind] += 1
 
     def left(self, traffic: Traffic) -> None:
-        """Move the counts of a closed or reset connection into the server's totals."""
+        """Reset a connection's counters, but keep its counts in the server's totals."""
         self._received += traffic.received
         self._sent += traffic.sent
         traffic.reset()
 
     def totals(self, connections: Iterable[Counted]) -> tuple[int, int]:
-        """Return (requests received, replies and events sent), given all open connections."""
+        """Return the totals (requests received, frames sent), given all open connections."""
         received, sent = self._received, self._sent
         for conn in connections:
             received += conn.traffic.received
