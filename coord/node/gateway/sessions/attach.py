@@ -134,7 +134,7 @@ class Attachments:
         conn.begin_handshake()
         if conn.is_zookeeper:
             if self._liveness.is_cut_off:
-                # Report the session as alive. Even while cut off, this server may reach the leader.
+                # Report the session as alive. Unconfirmed heartbeats may still reach the leader.
                 self._count_as_heartbeat(request)
                 self._without_quorum(conn, xid, request)
                 return
@@ -173,8 +173,8 @@ class Attachments:
         """Return the revision that this server must apply before it can answer a handshake.
 
         If the session is unknown here, this server may just be lagging. It must then first apply
-        the entry that opened the session. The session's id is that entry's index, unless the
-        session was imported from ZooKeeper.
+        the entry that opened the session. When the cluster opens a session, it uses that entry's
+        index as the session's id.
         """
         is_known = self._store.machine.sessions.get(request.session_id) is not None
         return max(request.last_revision, 0 if is_known else request.session_id)

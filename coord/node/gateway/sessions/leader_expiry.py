@@ -8,8 +8,8 @@ The timing rules are in ``coord.session.expiry``.
 An acknowledgement promises a client that its session will not expire within one timeout of sending
 the heartbeat. The client relies on its locks for that long. The leader must therefore not
 acknowledge a heartbeat if a newer leader may already be counting the timeout, or if a leader has
-proposed the session's expiry. The promise has one exception: a client can ask for its session to
-end sooner if its connection closes (see the ``takeover`` module).
+proposed the session's expiry. A session can still be ended early on purpose. For example, a client
+can ask for that to happen if its connection closes (see the ``takeover`` module).
 """
 
 from __future__ import annotations
@@ -60,8 +60,8 @@ class LeaderExpiry:
         self._rounds = context.rounds
         self._policy = ExpiryPolicy(context.settings.raft.id, context.settings.grace_ms)
         self._scan: set[int] | None = None
-        """Collects the next value of ``_ending`` while a job searches the log for expiry
-        entries."""
+        """The sessions whose expiry entries ``_search`` has found so far, or None if no search is
+        in progress."""
         self._ending: set[int] = set()
         """The sessions whose expiry entries ``_search`` found in the unapplied part of the log.
         Their heartbeats are refused."""
@@ -116,7 +116,7 @@ class LeaderExpiry:
 
     def set_confirmed(self, *, is_confirmed: bool) -> None:
         """Record whether a majority still confirms this leader, even if slowly. Session timeouts
-        run only while one does."""
+        are paused without that confirmation."""
         self._policy.is_confirmed = is_confirmed
 
     def record(
