@@ -2,9 +2,9 @@
 
 One client often writes and notifies another, which reads from a different server without a sync.
 ZooKeeper allows a stale result, but returns one so rarely that applications rely on fresh ones. In
-coord, the reader's server usually has the write's log entry by then, but may still be syncing it or
-waiting for the commit index. The read therefore waits until that entry is applied, without asking
-the leader.
+coord, the reader's server usually has the write's log entry by then, but may still be writing it to
+disk or waiting for the commit index. The read therefore waits until that entry is applied, without
+asking the leader.
 
 Unapplied entries are scanned only when a read arrives, so writes alone cost nothing. The wait is
 best effort. If an entry is still unapplied WAIT_MS_MAX after its scan, all waiting is suspended,
@@ -55,9 +55,11 @@ class _Scan(NamedTuple):
     at_ms: int
     last: int
     changed: dict[str, int]
-    """The index of the newest entry that changes each znode or its list of children."""
+    """Maps a path to the highest log index at which the scan found a change to that znode or its
+    list of children."""
     numbered: dict[str, int]
-    """Maps a path without its trailing digits to the log index of its newest sequential create."""
+    """Maps the path prefix of sequential creates, without trailing digits, to the highest log index
+    at which the scan found one."""
 
 
 class PendingWrites:
