@@ -127,8 +127,8 @@ class Pipelining:
         conn.count_overtaken(count)
 
     def _cost(self, conn: Connection, request: Any) -> int:
-        """Estimate the size of a read's reply. The estimate exceeds the budget for a long listing
-        or a read that the client's login or roles forbid, so that no write overtakes the read."""
+        """Estimate the size of a read's reply. For a long listing, or a read that the client's
+        login or roles forbid, the estimate exceeds the budget, so that no write overtakes it."""
         if conn.is_confined and screened(conn, request) is not request:
             return BUDGET_BYTES + 1
         # A write in flight may give the znode a larger value than it has now.
@@ -217,8 +217,8 @@ class Pipelining:
 
 
 def _is_open(conn: Connection) -> bool:
-    """Whether the connection is open. With an inline test, mypy would assume that the phase cannot
-    change between two steps."""
+    """Whether the connection is open. This is a function because mypy would assume that the result
+    of an inline test cannot change between two steps."""
     return conn.phase is not Phase.CLOSED
 
 

@@ -42,9 +42,9 @@ class ConfinedReads:
 
     def serve(self, conn: Connection, xid: int, request: Any, refusal: NoAuthError) -> None:
         """Send ``refusal``, with two exceptions. Exists or Children on an ancestor of a granted
-        path is answered. A logged-in ZooKeeper client gets NoNodeError for a Get of a path that
-        ClickHouse reads when it connects (``KEEPER_PROBES``), because ClickHouse fails on any other
-        error."""
+        path is answered if its ACL allows. A logged-in ZooKeeper client gets NoNodeError for a Get
+        of a path that ClickHouse reads when it connects (``KEEPER_PROBES``), because ClickHouse
+        fails on any other error."""
         is_lookup = type(request) is rq.Exists or type(request) is rq.Children
         if is_lookup and authorization.leads_to_grant(request.path, conn.identities_here):
             self._jobs.start(conn, xid, request, self._steps(conn, xid, request, refusal))
