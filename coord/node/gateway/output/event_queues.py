@@ -37,9 +37,9 @@ if TYPE_CHECKING:
 
 SENT_BYTES_AT_ONCE: Final = 256 * KIB
 QUEUED_BYTES_MAX: Final = 64 * MIB
-"""The memory limit for all queued events. Above it, the queues are *full*, and the server stops
-applying the log. It also writes events even to congested sockets. A client that does not read may
-then overflow its send buffer and be disconnected."""
+"""The memory limit for all queued events. Above it, the queues are *full*: the server stops
+applying the log, and writes events even to congested sockets. A client that does not read may then
+overflow its send buffer and be disconnected."""
 HOLD_MS: Final = 50
 """How long the queues may stay full before ``_shed`` can close the connections furthest behind."""
 SPARED_BYTES: Final = 1 * MIB

@@ -160,7 +160,7 @@ class Publication:
 
 
 class _OldValues:
-    """Reads the large previous values of znodes that a batch's changes omit."""
+    """Reads the large previous znode values that were left out of a batch's changes."""
 
     def __init__(
         self,

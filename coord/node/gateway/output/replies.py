@@ -130,8 +130,8 @@ class Replies:
     def answer_ping(self, conn: Connection, xid: int) -> None:
         """Reply to a session heartbeat, ahead of undelivered events.
 
-        A backlog of events must not make the client time out. A reply that overtakes events carries
-        the revision up to which the backlog has been sent. If it carried the current revision, a
+        A backlog of events must not make the client time out. A reply that overtakes queued events
+        carries the revision up to which they have been sent. If it carried the current revision, a
         client that reconnected and resumed its watches from that revision would miss events.
         """
         if conn.phase is Phase.CLOSED:
@@ -200,8 +200,7 @@ class Replies:
         self._close_in_steps(_stop_serving(conns), end)
 
     def abandon(self, conns: Iterable[Connection], reason: str, message: str) -> None:
-        """Like ``end_many``, for connections that have missed events, as after a snapshot is
-        installed.
+        """Close connections that have missed events, as after a snapshot is installed.
 
         Any further reply could reflect a change whose event was never sent, so none is sent. A
         native client gets a closing notice, with a revision from before the missed events.
