@@ -3,7 +3,7 @@
 Heartbeats bypass the log. ``leader_expiry`` receives them and decides which sessions expire.
 
 A native client's ping is answered only after the leader's acknowledgement, because the client
-relies on its locks for one session timeout after sending it. ZooKeeper pings skip this wait.
+relies on its locks for one session timeout after sending the ping. ZooKeeper pings skip this wait.
 
 The leader's acknowledgements are also called confirmations. They are *late* once they lag by half
 the grace period (``grace_ms``). The module ``unconfirmed`` then decides how long to serve each
@@ -44,7 +44,7 @@ class _Ping(NamedTuple):
 
 
 class Liveness:
-    """The session heartbeats of this server's clients. ``expiry`` handles them on the leader."""
+    """Reports this server's session heartbeats to the leader, where ``expiry`` handles them."""
 
     def __init__(self, context: Context, spaces: SpaceTracker) -> None:
         self._driver = context.driver
@@ -58,8 +58,8 @@ class Liveness:
         self._spaces = spaces
         self.expiry: LeaderExpiry = LeaderExpiry(context, spaces, self.on_confirmed)
         self.is_cut_off = False
-        """Whether this server refuses ZooKeeper handshakes (except for read-only mode) and the HTTP
-        requests that need a leader, because its heartbeats are not confirmed in time."""
+        """Whether this server refuses ZooKeeper handshakes (except for read-only mode) and some
+        HTTP requests, such as znode writes, because its heartbeats are not confirmed in time."""
         self.controls: Counter[int] = Counter()
         """The number of successful results of internal commands, such as session opens and
         expiries, by kind. Account changes are not counted."""
@@ -71,7 +71,7 @@ class Liveness:
         self._clients = UnconfirmedClients(context)
         self._grace_ms = context.settings.grace_ms
         self._advanced_ms = self.now_ms
-        """When the leader last confirmed a newer batch of heartbeats. Initially the start time."""
+        """When a confirmation last advanced the time up to which all heartbeats are confirmed."""
         self._cut_off_ms = self.now_ms
         """When this server last had a reason to be cut off."""
         self._reviewed_ms = self.now_ms
@@ -99,8 +99,8 @@ class Liveness:
         now_ms = self._clock.monotonic_ms()
         contacts, self._contacts = self._contacts, {}
         self._heartbeats.heard_all(contacts)
-        # A client must not expire because this server has stopped reading its socket, unless the
-        # cause is that the client does not read its replies.
+        # This server sees no pings on a socket that it has stopped reading. Record a heartbeat for
+        # such a client, unless the client does not read its replies.
         unread = [conn for conn in self._attached.values() if conn.paused and not conn.is_congested]
         self._review(now_ms)
         for conn in unread:

@@ -13,7 +13,7 @@ have the same election timeouts. This bound also holds for a leader of release 0
 Once confirmations are G/2 late, these rules apply:
 
   1. From H + T/3 + G/2, the connection stays open, but nothing is sent on it. If this server then
-     freezes or loses the client too, the client gives up by itself at H + T + G/2. kazoo can take
+     freezes or loses the client too, the client disconnects itself by H + T + G/2. kazoo can take
      longer, as it does with ZooKeeper, because each request that it sends restarts its wait.
   2. At H + 2T/3 + G/2, the connection is closed. The client has T/3 + G/2 left to attach elsewhere.
   3. However long T is, the connection is closed when confirmations are LATE_MS_MAX late.

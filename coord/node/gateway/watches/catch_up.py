@@ -39,7 +39,7 @@ CHECKED_ACL_BYTES: Final = 4 * 1_024 * 1_024
 CHECKED_AT_ONCE: Final = 500
 DELETED_AT_ONCE: Final = 128
 """In a revision with many changes, replay yields after checking access to this many deleted znodes.
-Each check searches history for the znode's last ACL, which takes about 30 µs."""
+A check may search history for the znode's last ACL, which takes about 30 µs."""
 CONGESTED_MS: Final = 5
 """How long replay waits before it tries a congested connection again."""
 
@@ -142,13 +142,13 @@ class CatchUp:
                         latest = self._reader().last_packed_acl(event.path)
                     for packed in filter(None, (change.acl, latest)):
                         acl_bytes += len(packed)
-                        # Yield only if the ACL has to be decoded first. A replay that yielded for
-                        # every event would never catch up with a client that keeps writing.
+                        # Skip the loader, which may yield, for a large, cached ACL. A replay that
+                        # yielded for every event would never catch up with a busy writer.
                         if loading_bytes(packed):
                             yield from self._reader().acl_loader.load(packed)
                     # Raise CompactedError if the event was dropped from history while this job was
-                    # paused. A deleted znode's ACL could then be missing, and ``may_replay`` would
-                    # treat the znode as readable by anyone.
+                    # paused. A deleted znode's last ACL could then be missing, and ``may_replay``
+                    # could allow an event that this ACL forbids.
                     self._reader_for(event)
                     access = self._history_access()
                     if access.may_replay(event, conn.identities_here):
