@@ -55,7 +55,7 @@ class LimitHits:
         self._logged_ms: dict[str, int] = {}
 
     def refused(self, conn: Client, error: CoordError) -> None:
-        """Record an error if a limit caused it."""
+        """Record the error if it names a limit, or is a TooLargeError or LimitError."""
         if error.limit or error.code in _CODES:
             self._record(conn, error.limit or "other", str(error))
 

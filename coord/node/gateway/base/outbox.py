@@ -42,7 +42,8 @@ class Outbox:
         return frames
 
     def take_with_revisions(self, newest: int) -> list[tuple[int, bytes]]:
-        """Like ``take``, as (revision, frame). A frame without a revision gets ``newest``."""
+        """Like ``take``, but return (revision, frame) pairs. The default revision is
+        ``newest``."""
         frames, self._frames = self._frames, []
         return self._take_events() + [(newest, frame) for frame in frames]
 

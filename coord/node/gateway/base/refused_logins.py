@@ -81,8 +81,8 @@ class RefusedLogins:
         return not series.is_barred
 
     def lost(self, conn: Connection) -> None:
-        """Forget a closed connection. If the client logged in on it without any failure, also
-        forget the session's refused logins."""
+        """Forget a closed connection. If the client logged in on it, and no login failed or is
+        pending, also forget the session's refused logins."""
         if self._errors.pop(conn, None) is None and conn.identities and not conn.is_logging_in:
             self._series.pop(conn.session, None)
 

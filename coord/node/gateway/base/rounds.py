@@ -34,7 +34,7 @@ class ReadRounds:
         self.is_wanted = False
         """Whether a new round has been requested but not started yet."""
         self.readers: dict[Connection, None] = {}
-        """The connections whose queued requests may wait for a round."""
+        """The connections whose queued requests may be waiting for a round."""
         self._driver = driver
         self._clock = clock
         self._callbacks: deque[tuple[int, int, Callable[[bool], None]]] = deque()
