@@ -89,8 +89,8 @@ class Delivery:
         self._queues.end_matching()
 
     def _distribute(self, batch: AppliedBatch, matching: Matching) -> Iterator[int]:
-        """Pass the events to their connections, yielding each step's cost, which counts against
-        STEP_ITEMS."""
+        """Pass the events to their connections. Yields the cost of each piece of work, so that the
+        caller can pause when the costs reach STEP_ITEMS."""
         publication = Publication(batch, matching.events, self._tree.get)
         for at in range(0, len(matching.events), STEP_ITEMS):
             publication.weigh(at, at + STEP_ITEMS)

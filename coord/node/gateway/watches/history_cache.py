@@ -74,7 +74,7 @@ class HistoryCache:
         self._size = 0
         self._long: tuple[_Slice, Iterator[Change], TreeReader] | None = None
         """The partly read long revision (see LONG_REVISION_CHANGES): its slice so far, its
-        remaining changes and their reader. No other slice is read until this one is complete."""
+        remaining changes and their reader. While it is set, no other slice is loaded."""
 
     def after(self, reader: TreeReader, revision: int, path: str) -> Missed:
         """Return the next changes after ``revision`` that may concern a stream on ``path``.
@@ -112,8 +112,8 @@ class HistoryCache:
         self._size = 0
 
     def _read(self, reader: TreeReader, revision: int, at: int) -> None:
-        """Read the slice after ``revision`` and insert it at index ``at``. It ends no later than
-        the next cached slice begins."""
+        """Read the slice after ``revision``, or prepare to read a long revision. The slice
+        belongs at cache index ``at``, and must not overlap the next one."""
         wanted = self._kept[at].after if at < len(self._kept) else reader.revision
         # Limit the number of journal rows as well as the number of changes. A row without changes,
         # such as that of a failed write, also takes time to read.

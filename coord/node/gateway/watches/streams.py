@@ -1,7 +1,7 @@
 """Opens, resumes and closes watch streams, and sends their bookmarks (progress notifications).
 
-Streams are opened on the event loop between apply batches. A stream opened at revision R therefore
-starts exactly after R. A listing requested with the stream shows the tree at R.
+Streams are opened on the event loop between apply batches. Each stream therefore starts exactly
+after some revision R. A listing requested with the stream shows the tree at R.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ class Streams:
     def fall_behind(self, conn: Connection, heard: Heard, revision: int) -> Heard:
         """Stop queueing events for the streams of a client that reads too slowly.
 
-        ``heard`` holds the client's new events, by stream. The open streams among them switch to
+        ``heard`` holds the client's new events, by stream. Its open streams switch to
         replaying the history after ``revision``, at the client's pace. Returns the events that must
         still be queued. No stream switches if the connection is busy or that history is compacted.
         """

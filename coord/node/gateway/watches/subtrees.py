@@ -86,7 +86,7 @@ class Subtree:
 
     def suits(self, who: Who, since: int) -> bool:
         """Whether the listing is known to hold just the znodes that ``who`` may read. ``since`` is
-        the revision at which the request arrived."""
+        the revision at which the server began serving the request."""
         if who == self._who:
             return not self._is_private or self.revision >= since
         pairs = zip(self.entries, self._acls, strict=True)

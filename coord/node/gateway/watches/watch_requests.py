@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 REARMED_AT_ONCE: Final = 100
 _ONE_SHOTS: Final = ("data", "exist", "child")
 NO_REVISION: Final = -1
-"""The revision of an event that reports a missed change, whose own revision is unknown."""
+"""The placeholder revision in the events that setWatches sends for missed changes."""
 
 
 class WatchRequests:
