@@ -1,6 +1,6 @@
 """Turns a client's write into a command: checks its limits, resolves its ACLs and encodes it.
 
-Most writes are encoded on arrival, without a look at the tree. The others are deferred: like a
+Most writes are encoded in one step, without a look at the tree. The others are deferred: like a
 linearizable read, they wait until this server has caught up with the leader. A job then encodes
 them, and sees every write that was acknowledged before the request arrived.
 """

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 _EPHEMERAL: Final = frozenset(int(it) for it in CreateMode if it.is_ephemeral) | {rq.LOCK_WAITER}
 _PATH_CHECKED: Final = (rq.Set, rq.SetAcl, rq.Check)
-"""Besides creates, the operations whose path ZooKeeper validates."""
+"""Besides creates, the operations whose path ZooKeeper validates in full."""
 _UPGRADE: Final = f"requires feature level {LIMITS_LEVEL}: {HOW_TO_RAISE}"
 
 
@@ -197,7 +197,8 @@ def _check_quota_scans(operations: Sequence[Any]) -> None:
 
 
 def _at_level_1(operation: Any) -> Any:
-    """Return the operation in a form that release 0.1.0 can apply. Raises BadArgumentsError."""
+    """Return the operation in a form that release 0.1.0 can apply. Raise BadArgumentsError if its
+    path or a name is too long."""
     kind = type(operation)
     if kind is rq.Refuse:
         return operation
