@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 class Clock(Protocol):
     def monotonic_ms(self) -> int:
-        """Milliseconds on a clock that is never set. It includes suspended time where possible."""
+        """Milliseconds on a monotonic clock. It keeps running in system suspend where possible."""
         ...
 
     def wall_ms(self) -> int:
@@ -57,7 +57,7 @@ class Host(Protocol):
         ...
 
     def on_new_leader(self) -> None:
-        """Called when the node records a new leader, so that the host can save its leader list."""
+        """Called when the node adds to its history of leaders, so that the host can save it."""
         ...
 
     def on_snapshot_refused(self, meta: SnapshotMeta) -> None:
@@ -65,7 +65,7 @@ class Host(Protocol):
         ...
 
     def process_info(self) -> ProcessDiagnostics:
-        """The diagnostics that only the process knows: settings, files and connections."""
+        """Diagnostics about the process, such as its settings, files and connections."""
         ...
 
     def refused_connections(self) -> int:
@@ -141,7 +141,7 @@ class Codec(Protocol):
     """
 
     is_zookeeper: ClassVar[bool]
-    """True for the ZooKeeper codec, but not for the audit log's wrapper."""
+    """Whether this is the ZooKeeper codec. False for the wrapper that audits a codec's replies."""
 
     def closes_on(self, error: CoordError | int) -> bool:
         """Whether the protocol can report ``error`` only by closing the connection."""
@@ -190,7 +190,8 @@ class ClientLink(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the stream after trying to send the queued bytes, except held-back ones."""
+        """Close the stream after trying to send the queued bytes. Output that is being held back
+        because session heartbeats are unconfirmed is dropped."""
         ...
 
     def pause_reading(self) -> None:

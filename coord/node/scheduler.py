@@ -1,4 +1,4 @@
-"""Shares the event loop between Raft and client work, so that a large request cannot delay Raft.
+"""Shares the event loop between Raft and client work, to limit how long a request delays Raft.
 
 Most work whose size depends on user data runs in *time slices* of a few milliseconds. Long or
 deferred work is a *job*: a generator that yields wherever it can be interrupted. Each iteration of
