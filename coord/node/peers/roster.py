@@ -52,8 +52,8 @@ def _refused(reason: str, cause: Cause = Cause.PEER_REFUSED, subject: str = "") 
 class Roster:
     """This server's view of its peers.
 
-    ``configured`` holds the initial members, and ``overrides`` the addresses from ``peers.dial``,
-    which replace all others. Both map a server id to "host:port".
+    ``configured`` holds the initial members. ``overrides`` holds the setting ``peers.dial``, whose
+    addresses replace a peer's other addresses. Both map a server id to "host:port".
     """
 
     def __init__(
@@ -80,8 +80,8 @@ class Roster:
 
     def set_members(self, membership: Membership, index: int) -> None:
         """Record the membership from the log. ``index`` is this server's applied index. An adopted
-        membership is dropped if this server has applied the log up to the index stored in
-        ``_adopted``."""
+        membership is dropped if ``index`` has reached the applied index in the hello that supplied
+        it."""
         self.membership = membership
         self.invite(self.invited)
         if self._adopted is not None and self._adopted[0] <= index:
@@ -194,7 +194,7 @@ class Roster:
             known += _everybody(self._adopted[1])
         if any(member.id == peer and member.incarnation == incarnation for member in known):
             return True
-        # A joining server knows no incarnations yet, so it accepts its configured peers by id.
+        # A joining server may not know its configured peers' incarnations, so their ids suffice.
         return not self.membership.members and peer in self._configured
 
     def _why_not_member(self, peer: NodeId) -> str:

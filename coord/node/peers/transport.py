@@ -204,7 +204,8 @@ class PeerTransport:
         every connected peer to the new one.
 
         While this server has no cluster, ``answer_caller`` decides whether to admit a connection
-        from a peer that belongs to a cluster. Only an admitted connection gets this server's hello.
+        from a peer that belongs to a cluster. This server answers with its hello only if it admits
+        that connection.
         """
         self._handler = handler
         self._answer_caller = answer_caller
@@ -488,7 +489,7 @@ class PeerTransport:
         """Record a server of another cluster if the membership in its hello lists this server's id.
 
         A restored server that merely invites its former peers is thus not recorded. A record
-        triggers a critical alert, so the peer needs a certificate if TLS is required or optional.
+        triggers a critical alert, so if peer TLS is enabled, a plaintext link is not recorded.
         """
         is_trusted = self._tls is None or link.server_ids is not None
         if is_trusted and hello.membership.find(self._own.node_id):
