@@ -1,4 +1,4 @@
-"""The default ``ports.Host``. This module is not compiled, so that tests can subclass it."""
+"""The default ``ports.Host``. mypyc skips this module, so that tests can subclass ``NoHost``."""
 
 from __future__ import annotations
 

@@ -253,7 +253,7 @@ class Node:
         self.gateway.drain()
 
     def hand_over(self) -> bool:
-        """Try to transfer leadership, and return whether a transfer is in progress."""
+        """Try to transfer leadership. True means that a transfer is in progress."""
         return self.driver.hand_over()
 
     def woke_after_stall(self, gap_ms: int) -> None:
@@ -303,8 +303,8 @@ class Node:
         return self.raft.disk_is_stuck or self.driver.applier.is_stuck
 
     def _probe_lag(self) -> None:
-        """Ask the leader for its commit index. The periodic probe runs on the same tick as the
-        session heartbeats, so that both travel in the same packets."""
+        """Ask the leader for its commit index, to measure this server's lag. The periodic call runs
+        on the same tick as the session heartbeats, so that both can share packets."""
         self.lag()
         if self.raft.leader != NO_NODE:
             now_ms = self.clock.monotonic_ms()
@@ -338,7 +338,7 @@ class Node:
     # --- GatewayEvents --------------------------------------------------------------------------
 
     def on_requests(self) -> None:
-        """Make the timer fire on every tick, because client requests have arrived.
+        """Make the timer fire on the next two ticks, because client requests have arrived.
 
         An idle server's timer skips ticks, but a busy server needs the timer to measure the event
         loop's lag. The cached time is refreshed too, because it is recorded as the requests'
@@ -419,7 +419,7 @@ class Node:
         self.refusals.clear()
         self.ticker.rouse()
         if leader == self.id:
-            # Run the periodic tasks on the same ticks as Raft's heartbeats, to save wake-ups.
+            # Align the periodic tasks with Raft's heartbeats, so that they can share wake-ups.
             self._periodic.align()
         self.liveness.on_leadership()
         self.calls.on_leadership()

@@ -55,7 +55,7 @@ class Writer:
         self._window = window
         self._encoder = WriteEncoder(context)
         self._acl_revision = 0
-        """No ACL has changed in a batch applied after this revision."""
+        """The last revision of the latest applied batch that changed an ACL, or 0."""
 
     # --- proposing ------------------------------------------------------------------------------
 
@@ -118,11 +118,10 @@ class Writer:
         conn.replace_first(Waiting(xid, outcome, 0, 0, 0))
 
     def propose(self, conn: Connection, xid: int, command: Command, is_its_turn: bool) -> None:
-        """Propose the connection's next write, refuse it, or queue it until the write window has
-        room."""
+        """Propose the connection's next write, refuse it, or queue it to try again later."""
         if is_its_turn and command.source is not None and command.revision < self._acl_revision:
-            # An ACL changed while the write waited for room in the write window. The command may
-            # depend on that ACL, so queue the original request to be encoded again.
+            # An ACL has changed since this write's encoding began. The command may depend on that
+            # ACL, so queue the original request to be encoded again.
             conn.wait_first(Waiting(xid, command.source, 0, 0, 0))
             return
         refusal = self._window.refusal(conn, command)
@@ -182,8 +181,8 @@ class Writer:
     # --- results and lost connections -----------------------------------------------------------
 
     def on_applied(self, batch: AppliedBatch) -> None:
-        """Send the next entries of multi-entry writes, record whether the batch changed an ACL, and
-        log the writes of this server's clients that failed a role check."""
+        """Send the next parts of writes that span several log entries, record whether the batch
+        changed an ACL, and log the writes of this server's clients that failed a role check."""
         for session, missing_grant in batch.missing_grants.items():
             if (conn := self._attached.get(session)) is not None:
                 self._role_refusals.note(conn, missing_grant)
@@ -240,7 +239,8 @@ class Writer:
 
         A client may send its last writes and a close, and disconnect without waiting for replies.
         To keep session order, this method stops at the first write that must wait, the first
-        ``HangUp``, or the first login. A login would change the identity of the writes after it.
+        bad request that ends the connection, or the first login. A login would change the identity
+        of the writes after it.
         """
         waiting = tuple(conn.waiting)
         conn.drop_waiting()
