@@ -47,7 +47,7 @@ times within this period."""
 
 @dataclass(frozen=True, slots=True)
 class InitialMember:
-    """An initial member as configured. Addresses are "host:port", as others should dial them."""
+    """An initial member as configured. An address is the "host:port" to dial, or empty."""
 
     id: NodeId
     peer: str
@@ -127,7 +127,7 @@ def decide(
     ``hellos`` come from connected peers, and ``callers`` from servers that have a cluster and have
     dialled this one. This server prefers a cluster that lists its incarnation. Its second choice is
     a cluster that it has reached at an initial member's address. Other clusters are considered only
-    after the discovery period. If any hello has a cluster id, no new cluster is bootstrapped.
+    after the discovery period. If any hello has a cluster id, no separate cluster is started.
 
     ``join_only`` means that this server is configured to join an existing cluster. ``discovering``
     means that some peers may not have had time to connect. ``veto`` is a reason why this server
@@ -180,8 +180,9 @@ def _fits(
     """
     linked = hellos.get(hello.node_id, hello)
     if others.get(hello.node_id) == hello.peer or linked.incarnation != hello.incarnation:
-        # The sender has the id of a server that this one dials or is connected to, but is probably
-        # another host. One host name can mean different hosts, as in two Kubernetes namespaces.
+        # The sender is probably a different server with the same id: dialling its address did not
+        # reach it, or the connected peer has another incarnation. One host name can mean different
+        # hosts, as in two Kubernetes namespaces.
         return False
     if others and hello.initial == own.initial:
         return True
@@ -288,10 +289,10 @@ def _new_cluster(
 def _follow(own: Hello, seen: Sequence[Hello]) -> Decision:
     """Decide how to enter the cluster of the peers in ``seen``. Wait if their clusters differ.
 
-    A membership that hashes to the cluster id is the cluster's first membership. If the first
-    membership lists this server's incarnation, the peers included this server in their bootstrap,
-    so it completes the same bootstrap. Otherwise this server joins. A wiped server has a new
-    incarnation, so it cannot resume as the voter whose votes and acknowledgements it has lost.
+    A membership that hashes to the cluster id is the cluster's first membership. If a peer still
+    reports that membership and it lists this server's incarnation, this server completes the
+    bootstrap that its peers began. Otherwise it joins. A wiped server has a new incarnation, so it
+    cannot resume as the voter whose votes and acknowledgements it has lost.
     """
     ids = {hello.cluster_id for hello in seen}
     if len(ids) > 1:
@@ -316,7 +317,7 @@ class Bootstrapper:
     ``on_decided`` is called synchronously, and at most once. Until then, ``on_waiting`` is called
     whenever the reason to wait changes, and ``introduce`` whenever the hello that peers should see
     changes. If ``discovering`` is set, the owner must call ``end_discovery`` later. The transport
-    must ask ``answer_caller`` before it answers a connection from a server that has a cluster.
+    must ask ``answer_caller`` before it admits a connection from a server that has a cluster.
     """
 
     def __init__(
@@ -349,7 +350,8 @@ class Bootstrapper:
         """The chosen cluster's id, or b"" while undecided."""
 
     def start(self) -> None:
-        """Decide, or prepare the hello that peers will see. Call this before any peer connects."""
+        """Make the first attempt to decide. Call this before any peer connects, because it may
+        withdraw the hello's consent to a bootstrap."""
         self._consider()
 
     def end_discovery(self) -> None:

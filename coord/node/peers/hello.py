@@ -18,7 +18,7 @@ MAGIC: Final = "coord-peer"
 PROTOCOL: Final = 1
 """The peer protocol's version."""
 PROTOCOL_MIN: Final = 1
-"""The oldest version that this code accepts. Two servers can connect if their ranges from
+"""The oldest version that this code accepts. Two servers connect only if their ranges from
 ``PROTOCOL_MIN`` to ``PROTOCOL`` overlap."""
 HELLO_BYTES_MAX: Final = 64 * 1024
 PROCESS_BYTES: Final = 8
@@ -43,7 +43,7 @@ class Hello:
     """An id that changes when the cluster is restored from a backup. It is 0 if the sender had none
     when its process started."""
     empty: bool = False
-    """True until the sender has seen its incarnation in a committed membership.
+    """True until the sender has bootstrapped or seen its incarnation in a committed membership.
 
     Only an empty server may bootstrap or be added. Despite the name, an empty server may hold log
     entries, because a leader replicates to a new member before the membership change commits. A
@@ -63,14 +63,14 @@ class Hello:
     peer: str = ""
     client: str = ""
     http: str = ""
-    """``peer``, ``client`` and ``http`` are the advertised addresses, as "host:port"."""
+    """``peer``, ``client`` and ``http`` are the advertised addresses, as "host:port" or empty."""
     protocol: int = PROTOCOL
     protocol_min: int = PROTOCOL_MIN
     observer: bool = False
     """Asks the leader to add this server as an observer. Applies only while ``empty`` is true."""
     publish_client: bool = True
-    """Whether the znode /zookeeper/config may list the members' client addresses. It does so only
-    if every member allows it."""
+    """Whether the sender is configured to let the znode /zookeeper/config list the members' client
+    addresses."""
     upgrade_hold: bool = False
     """Asks the leader to raise the feature level only on an operator's request."""
 
