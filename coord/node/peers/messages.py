@@ -44,9 +44,9 @@ class SessionHeartbeats(NamedTuple):
 
 
 class SessionHeartbeatsConfirmed(NamedTuple):
-    """The leader has counted the batch's sessions as alive, except the ``refused`` ones.
+    """Acknowledges a ``SessionHeartbeats`` batch, except for the ``refused`` sessions.
 
-    ``has_space`` says whether enough members have disk space for the cluster to accept writes.
+    ``has_space`` says whether enough voters have disk space for the cluster to accept writes.
     ``log_end`` is what the leader's last log index will be once its queued commands are appended.
     Older releases omit it. ``suspects`` holds (session, generation) for sessions that were reported
     as absent. The receiver normally reports them too if it has not heard from their clients.
@@ -75,7 +75,7 @@ class AdminAnswer(NamedTuple):
     message: str
     body: list[Any]
     cause: str = ""
-    """The error's ``CoordError.cause``. Releases up to 0.5.0 omit it."""
+    """A machine-readable reason for the error, or "". Releases up to 0.5.0 omit it."""
 
 
 class DigestSample(NamedTuple):
@@ -108,11 +108,11 @@ class Pong(NamedTuple):
 
 
 class Handover(NamedTuple):
-    """Tells the voters why the leader of ``term`` is handing over. Requires PINGS_LEVEL.
+    """Tells the voters why the leader of ``term`` is handing over.
 
-    ``chosen`` is the successor if an operator requested the handover, or 0 if the leader found
-    itself too slow. ``futile`` counts the consecutive earlier handovers whose successor was slow
-    too.
+    The receiver must support feature level PINGS_LEVEL. ``chosen`` is the successor if an operator
+    requested the handover, or 0 if the leader found itself too slow. In the latter case, ``futile``
+    counts the consecutive earlier handovers whose successor was slow too.
     """
 
     term: int

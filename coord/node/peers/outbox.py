@@ -1,9 +1,9 @@
 """Batches outgoing peer messages and chooses the order in which they are sent.
 
 Each message wakes the recipient's process. When servers share CPUs, that process can take CPU time
-from a server that is answering a client. Some messages that no client waits for are therefore sent
-last. They still leave in the same event loop iteration, because a follower serves stale reads until
-it learns the new commit index.
+from a server that is answering a client. Less urgent messages are therefore sent last. They still
+leave in the same event loop iteration, because a follower serves stale reads until it learns the
+new commit index.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ class PeerOutbox:
 
         The leader defers heartbeats that only announce the commit index, except to followers in
         ``awaiting``. Such a heartbeat makes the follower apply entries, and so compete with the
-        leader for CPU time. A follower defers its acknowledgement of entries that are already
-        committed, since no commit depends on that acknowledgement.
+        leader for CPU time. A follower defers its acknowledgement of entries that it knows are
+        committed, since it can answer its own clients first.
         """
         self._awaiting = awaiting
         self._recent: set[NodeId] = set()
@@ -44,8 +44,8 @@ class PeerOutbox:
         self._on_dropped = on_dropped
 
     def forwarded(self, peer: NodeId) -> None:
-        """Note that the peer has forwarded writes to this leader. The peer's clients wait until the
-        peer learns of the commit, so heartbeats to the peer must not be deferred."""
+        """Record that the peer has forwarded writes. The peer's clients wait until the peer
+        learns of the commit, so heartbeats to the peer must not be deferred."""
         self._awaiting.add(peer)
         self._recent.add(peer)
 
