@@ -36,9 +36,9 @@ class Undone(Protocol):
 def deleted_children(
     checks: Checks, parent: str, skip: int, count: int
 ) -> Steps[list[dict[str, Any]]]:
-    """List the last visible delete of each child, newest first. Skip the first ``skip``, and return
-    up to ``count``. Ephemeral and SCRATCH znodes are not restorable and are left out. Raises
-    NoAuthError.
+    """List each child's last delete that the client may see, newest first. Skip the first ``skip``,
+    and return up to ``count``. Ephemeral znodes and a revert's temporary znodes are left out as not
+    restorable. Raises NoAuthError.
 
     The parent and the child must both be readable, at the time of the delete and under their latest
     ACLs. A user whose roles cover only paths below the parent needs no role on the parent, but the
@@ -52,7 +52,7 @@ def deleted_children(
 
     if not authorization.leads_to_grant(parent, who):
         authorization.require_role(parent, READ, who)
-    # Search backwards from this revision.
+    # Start at the latest change to the parent or its child list.
     stat = tree.reader.stat(parent)
     newest = max(tree.reader.last_revision(parent), Stat.unpack(stat).pzxid if stat else 0)
     was_listable = yield from allows_listing((yield from checks.acl(parent, or_last=True)) or b"")

@@ -27,7 +27,7 @@ applies to all cached ``Past`` objects together, because each znode takes about 
 SCANNED_AT_ONCE: Final = 500
 """The most changes to scan between yields. Scanning them takes about 3 ms."""
 SCANNED_WORK: Final = 2 * MIB
-"""The limit on one step of the scan, in the units of ``JournalReader.work``."""
+"""A scan step ends after this much work: bytes read, plus a cost per row."""
 PAGE_CHANGES: Final = 20
 """Reading a page of history counts as this many changes towards SCANNED_AT_ONCE, even if the page
 is empty."""
@@ -62,14 +62,14 @@ class Past:
         self._journal = tree.reader.journal()
         """The journal reader of the scan's current step."""
         self._is_trimmed = False
-        """Whether history was trimmed before all of ``_rest`` was read."""
+        """Whether reading ``_rest`` failed because history had been trimmed."""
         self._then: dict[str, Then] = {}
         self._gone: dict[str, set[str]] = {}
-        """Parent → names of children that existed then and do not exist now."""
+        """Parent → names of children that existed at ``revision`` but not now."""
         self._made: dict[str, set[str]] = {}
-        """Parent → names of children that exist now and did not exist then."""
+        """Parent → names of children that exist now but did not at ``revision``."""
         self._created: Counter[str] = Counter()
-        """Parent → how many children have been created since, even if deleted again."""
+        """Parent → number of children created after ``revision``, even if deleted again."""
 
     @property
     def size(self) -> int:

@@ -1,6 +1,6 @@
 """Finds the revision that was current at a time of day, even if a leader's clock was once wrong.
 
-A command's history row records the leader's time of day, and the log time, which never jumps.
+A command's history row records the leader's time of day and the *log time*, a monotonic clock.
 A row's *offset* is its time of day minus its log time. With correct clocks, the offset is constant
 under one leader and grows at a change of leader, because log time stops in between. A row's
 offset should therefore lie between the offsets of the oldest and the newest row. If it does not, a
