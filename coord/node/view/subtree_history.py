@@ -55,8 +55,8 @@ unusually large rows reach it before SCANNED_MAX."""
 DECODED_MAX: Final = 1_000
 """The budget of one page for decoding large journal rows. Each change costs 1, plus 1 per KiB."""
 LISTED_MAX: Final = 60
-"""The most znodes on one page. It is low because finding a deleted znode's last ACL decodes a block
-of the journal."""
+"""The most changed znodes on one page. It is low because finding a deleted znode's last ACL decodes
+a journal block."""
 _COSTLY: Final = LISTED_MAX // authorization.DELETED_LOOKUPS_MAX
 PAGE_BYTES: Final = 1 * MIB
 """A page ends once its paths, values and ACLs add up to this many bytes."""
@@ -64,7 +64,7 @@ ACL_BYTES: Final = 8 * STEP_BYTES
 """The budget for decoding and checking the ACLs of one page, in bytes."""
 _LOADS_MAX: Final = 4
 """The most times that one request stops to decode a long ACL and then starts its page again. The
-first znode can need four ACLs: the root's, its parent's, and its own former and latest ACLs."""
+first znode can need four ACLs: its former and latest ones, its parent's, and the subtree root's."""
 ANCESTORS_MAX: Final = 100
 """The most container and TTL ancestors of the subtree's root that a page reports."""
 DELETE_PAUSE_MS_MAX: Final = 30_000

@@ -29,8 +29,8 @@ def current_states(
     checks: Checks, root: str, after: str, recursive: bool, excluded: Subtrees
 ) -> Steps[dict[str, Any]]:
     """A page of the znodes that follow the path ``after``. The first page also has the nearest
-    existing ancestor of ``root``. Raises NoAuthError if a persistent znode in the subtree is not
-    readable. For an ``excluded`` subtree, only its top path is reported."""
+    existing ancestor of ``root``. Raises NoAuthError if it must list an unreadable persistent
+    znode. For an ``excluded`` subtree, only its top path is reported."""
     authorization.require_role(root, READ, checks.who)
     states: dict[str, dict[str, Any]] = {}
     if after:
@@ -59,7 +59,7 @@ def current_states(
         if state is None:
             continue
         if not (state["perms"] & READ or Node.of(record).owner):
-            # The error may name the path, which is ``root`` or a child of a readable znode.
+            # Naming the path is safe, because it is ``root`` or a child of a readable znode.
             raise NoAuthError(f"the ACL of {path} does not allow reading it")
         states[path] = state
         size += len(record) + len(state["data"] or b"")

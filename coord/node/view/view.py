@@ -46,7 +46,7 @@ class View:
 
     @property
     def work(self) -> int:
-        """The work so far, in the same units as ``checks.STEP_WORK``."""
+        """The work so far. A unit is roughly the cost of visiting one znode."""
         return self._checks.work
 
     def spend(self, work: int) -> Steps[None]:
@@ -90,7 +90,8 @@ class View:
         return (data, stat) if reader.revision == revision else reader.get(path)
 
     def stat(self, path: str) -> Steps[bytes | None]:
-        """The packed Stat, or None if the znode is missing or the client may not list it."""
+        """The packed Stat, or None if the znode is missing or the client may not list its
+        children."""
         checks, who = self._checks, self._checks.who
         yield from checks.spend(LOOKUP_WORK)
         packed = yield from checks.acl(path)
@@ -122,8 +123,8 @@ class View:
         return listed
 
     def is_protected(self, path: str, past: Past | None = None) -> Steps[bool]:
-        """Whether a znode's latest ACL, or its ACL in ``past``, is stricter than its parent's (see
-        ``has_fewer_readers``). Call this only after an authorized read of the znode."""
+        """Whether a znode's latest ACL, or its ACL in ``past``, lacks a reader that its parent's
+        ACL has. Call this only after an authorized read of the znode."""
         checks, parent = self._checks, parent_of(path)
         own = (yield from checks.acl(path, or_last=True)) or b""
         above = (yield from checks.acl(parent, or_last=True)) or b""
@@ -179,8 +180,8 @@ class View:
         checks, who, parent = self._checks, self._checks.who, parent_of(path)
         own = yield from self.permissions(path)
         allowed = {"edit": own & WRITE, "edit_acl": own & ADMIN, "delete_children": own & DELETE}
-        # Count grants below this znode too, because a grant can name a child that does not exist
-        # yet.
+        # For ``create_children``, count grants below this znode too, because a grant can name a
+        # child that does not exist yet.
         acl = unpack((yield from checks.acl(path)) or b"")
         may_create = authorization.role_allows_within(path, CREATE, who)
         allowed["create_children"] = may_create and authorization.acl_allows(path, acl, CREATE, who)
@@ -215,7 +216,7 @@ class View:
     def children_then(
         self, past: Past, path: str, after: str, limit: int
     ) -> Steps[tuple[list[str], bytes, bool]]:
-        """``children`` at a past revision. The client's roles must cover the znode."""
+        """A page of child names at a past revision. The client's roles must cover the znode."""
         return past.children(self._checks, path, after, limit)
 
     def history(
