@@ -388,6 +388,8 @@ class Cluster:
         self._check_configurations()
         self._check_room()
         check_ready(self, self._in_force())
+        # Time passes in these checks, so the leader may have committed more, such as a TTL expiry.
+        self._until(self._has_converged, CONVERGED_US, "converge")
         self.history.final_tree = self._in_force()[0].tree()
 
     def _served_us(self) -> int:
