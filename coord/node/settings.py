@@ -86,15 +86,15 @@ class NodeSettings:
     watches_per_connection_max: int = WATCHES_PER_CONNECTION_MAX
     watch_bytes_max: int = WATCH_BYTES_MAX
     network_status: Callable[[], NetworkStatus] = field(default=NetworkStatus, repr=False)
-    """Returns the status fields that ``coord.app`` supplies."""
+    """Returns the status fields that ``coord.app`` supplies, such as TLS status."""
 
     @property
     def grace_ms(self) -> int:
         """The leader's minimum wait between a session's deadline and its expiry (see ``GRACE_MS``).
 
         A server without a leader considers itself cut off once its session heartbeats have been
-        unconfirmed for half the grace time. That wait should outlast an election timeout. The grace
-        time is therefore at least three times the longest one, which leaves a margin.
+        unconfirmed for half the grace time. To give an election time to finish first, the grace
+        time is at least three times the longest election timeout.
         """
         return max(GRACE_MS, 3 * self.raft.election_ticks_max * TICK_MS)
 

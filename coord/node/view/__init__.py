@@ -2,5 +2,5 @@
 
 Handlers have no ``TreeReader``. They get a ``View`` from ``views``, the only module of this package
 that they may import. A ``View`` must return only what the requesting client may see, so the modules
-that implement its queries must check permissions with ``checks.Checks``.
+that implement its queries must check permissions, for example with ``checks.Checks``.
 """

@@ -163,7 +163,7 @@ def _is_toward_grant(path: str, who: Who) -> bool:
 
 def gather(reader: TreeReader, since: int) -> Changed | None:
     """What changed after ``since``; None if that is too much or no longer known."""
-    # The history reader limits the work of each step. With one step, that limits the whole scan.
+    # Scan in one step, so that the history reader's work limit per step bounds the whole scan.
     return to_end(gather_steps(reader, since, reader.revision, LOOK_MAX + 1))
 
 

@@ -56,7 +56,8 @@ class Checks:
             yield
 
     def load(self, packed: bytes) -> Steps[None]:
-        """Prepare to check a stored ACL. May yield, unless it is short or one of the USUAL_ACLS."""
+        """Prepare to check a stored ACL. This may yield, unless the ACL is short or falls within
+        the USUAL_ACLS allowance."""
         if UNPACED_BYTES_MAX < len(packed) <= KIB and len(self._usual) < USUAL_ACLS:
             self._usual.add(packed)
         if len(packed) > KIB or packed not in self._usual:
