@@ -1,4 +1,4 @@
-"""The leader's heartbeats, which carry the commit index and the number of a read round."""
+"""The leader's heartbeats, which announce the commit index and confirm leadership for reads."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ def send_heartbeat(raft: Raft, progress: Progress, read_round: int, known: Index
     """
     commit = Index(min(raft.log.commit, known))
     commit_term = raft.log.term(commit)
-    # If compaction has removed the term, the follower learns the commit index when it catches up.
+    # If compaction has removed the term, send 0 as the commit index. The follower learns the real
+    # one when it catches up.
     if commit_term is None:
         commit, commit_term = Index(0), Term(0)
     progress.commit_sent = max(progress.commit_sent, commit)
