@@ -89,7 +89,7 @@ class Views:
 
     def config(self) -> tuple[bytes, bytes]:
         """The value and packed Stat of /zookeeper/config. As in ZooKeeper, the four-letter word
-        ``conf`` and a reconfig show it whatever its ACL is."""
+        ``conf`` and a reconfig need no READ permission on it."""
         found = self._tree.reader.get(CONFIG)
         return found or (b"", b"")
 
@@ -109,7 +109,7 @@ class ReportView:
         self.may_see_clients = authorization.may_see_clients(viewer)
 
     def listable(self, paths: Sequence[str]) -> Steps[list[str]]:
-        """The paths that the client could find by listing."""
+        """Keep the paths that the client could find by listing. Operators see all."""
         return authorization.visible_paths_in_steps(self._tree.get, paths, self._viewer)
 
     def listable_now(self, paths: Sequence[str]) -> list[str]:
@@ -121,7 +121,8 @@ class ReportView:
         return authorization.visible_requested_paths(self._tree.get, paths, self._viewer)
 
     def ephemerals(self, session: int) -> Steps[list[str]]:
-        """The listable paths among the first EPHEMERALS_LISTED_MAX that a session owns."""
+        """Read up to EPHEMERALS_LISTED_MAX of a session's ephemeral paths, and keep the listable
+        ones."""
         return (yield from self.listable((yield from owned_in_steps(self._tree.get, session))))
 
     def ephemerals_now(

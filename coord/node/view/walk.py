@@ -2,7 +2,7 @@
 
 The walk starts at the requested path. If the client's roles do not cover that path, the walk starts
 at the granted paths below it. The descendants of an unreadable znode are skipped, so cursors and
-counts reveal nothing about them. ``deletable`` has its own rules.
+counts reveal nothing about them. These rules do not apply to ``deletable``.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ def walk_stats(
 
     def checked(path: str, record: bytes) -> Steps[bool]:
         is_shown = mark_bytes is None or Node.of(record).data_length in mark_bytes
-        if is_shown and (packed := packed_acl_of(record)):  # ``roots_of`` checked the roles.
+        # The open ACL (b"") needs no check: ``roots_of`` checked the roles.
+        if is_shown and (packed := packed_acl_of(record)):
             is_shown = yield from checks.allows(path, packed)
         return (yield from visit(path, record[STAT_AT:STAT_END] if is_shown else None))
 
