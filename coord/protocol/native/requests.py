@@ -484,8 +484,7 @@ class LongFrame:
         """How many more fields and ACL entries this step may unpack."""
 
     def steps(self) -> Generator[bool, None, None]:
-        """Unpack the frame, yielding True between steps. Raises like
-        ``coord.model.decoding.unpack``."""
+        """Unpack the frame, yielding True between steps. Raises ValueError."""
         # ``first_value_bytes`` also checks that every array has the items that its header claims.
         if first_value_bytes(self._payload) < len(self._payload):
             raise ValueError("received extra data")

@@ -189,7 +189,7 @@ class NativeCodec:
         return self._frames(head, HELLO_BYTES)
 
     def _frames(self, data: bytes, at: int) -> list[Decoded]:
-        """Decode whole frames from ``at`` until one needs steps, and buffer the rest.
+        """Decode whole frames from ``at`` until one must be decoded in steps. Buffer the rest.
 
         Most requests are Get or Set. They are decoded inline if they are small and their path is
         known to be valid. Anything unusual falls through to ``_decode``.
@@ -261,7 +261,7 @@ class NativeCodec:
 
     @staticmethod
     def closes_on(error: CoordError | int) -> bool:
-        """Always False, because a reply can express any error."""
+        """Return False: any error can be sent as a reply instead of closing the connection."""
         del error
         return False
 
@@ -384,8 +384,8 @@ def _in_pieces(head: bytes, fields: tuple[Any, ...]) -> tuple[bytes, ...]:
 
 
 def _has_value(body: tuple[Any, ...]) -> bool:
-    """Whether a reply starts with bytes or a list of maps, as get and history replies do. These
-    get the higher size limit, because paging cannot split a value or a revision."""
+    """Whether a reply starts with bytes or a list of maps, such as a value or a page of history.
+    These get the higher size limit, because paging cannot split a value or a revision."""
     first = body[0]
     return isinstance(first, bytes) or (isinstance(first, list) and dict in map(type, first[:1]))
 

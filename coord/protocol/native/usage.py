@@ -59,8 +59,8 @@ async def read_usage(
     depth: int,
     on_page: Callable[[str, int], None],
 ) -> Usage:
-    """Measure a subtree. ``ask`` returns a reply's body, and ``on_page`` gets a progress label and
-    count.
+    """Measure a subtree. ``ask`` sends a request and returns the reply's body, and ``on_page`` gets
+    a progress label and count.
 
     Raises the errors of ``ask``, and NoNodeError if a complete result has no znode and no history.
     """
