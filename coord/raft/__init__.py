@@ -42,8 +42,8 @@ The driver's contract
     or ``storage.snapshot()``. Store the compaction marker (see ``Storage.initial_state``).
 13. Call ``link_lost(peer)`` when a connection closes and ``unreachable(peer)`` when outgoing
     messages are dropped. Messages may be lost, duplicated, delayed or reordered. Call ``receiving``
-    when only a part of a message has arrived. Such bytes from a leader keep its followers from
-    campaigning, so a leader that resigns must reset the links that are blocked by queued data.
+    when only a part of a message has arrived. If the sender is the leader, this call keeps the
+    follower from campaigning, so a leader that resigns must close its congested connections.
 14. Never modify entries, payload lists or messages: they are shared without copying.
 15. An unexpected exception from Raft, including AssertionError, means that an invariant is broken
     or storage returned wrong data. Stop the process.

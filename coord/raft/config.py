@@ -23,7 +23,7 @@ class RaftConfig:
     """The longest election timeout that is drawn at random. Failed elections or a resignation can
     extend the drawn timeout."""
     heartbeat_ticks: int = 5
-    """The interval between heartbeats, and between retries of lost entries and reads."""
+    """The interval between periodic heartbeats, and between retries of forwarded reads."""
     failover_jitter_ticks: int = 1
     """When the link to the leader closes, a follower waits a few ticks before it campaigns. A
     random number of ticks below this value is added to that wait. The default adds none, because

@@ -108,7 +108,8 @@ def on_pre_vote_request(raft: Raft, message: PreVoteRequest) -> None:
     """Grant a pre-vote if this server could vote for the sender in the proposed term.
 
     A pre-vote is not binding, so neither the term nor the vote changes. Instead of granting, this
-    server ignores the request if it has a live leader, or if its own pre-vote takes precedence.
+    server ignores the request if its own pre-vote takes precedence, or if ``check_quorum`` is on
+    and it has a live leader.
     """
     if not raft.leaderless_terms:
         # If this server has resigned as leader, shorten the timeout that ``resign`` extended. If
@@ -217,8 +218,8 @@ def _counts(raft: Raft, message: Message) -> bool:
 def ignores_candidate(raft: Raft, message: Message) -> bool:
     """Whether to ignore a vote request without even adopting its higher term.
 
-    A server with a live leader does so, unless the leader itself asked for the election
-    (dissertation §4.2.3).
+    With ``check_quorum``, a server that has a live leader does so, unless the leader itself asked
+    for the election (dissertation §4.2.3).
     """
     return isinstance(message, VoteRequest) and not message.transfer and raft.is_sticky
 
@@ -252,8 +253,8 @@ def link_lost(raft: Raft, peer: NodeId, *, is_slow: bool) -> None:
     EOF or a reset usually means that the leader's process died, so the follower need not wait for
     its election timeout. The remaining voters campaign one tick apart, in order of id, to avoid a
     split vote. A voter that would be a slow leader (``is_slow``) waits until after the others. A
-    follower schedules at most one early campaign per leader and term. ``leader_is_alive`` cancels
-    the campaign.
+    follower schedules at most one early campaign per leader and term. A heartbeat from the leader
+    cancels the campaign.
     """
     mark = (peer, raft.term)
     if peer != raft.leader or raft.role is not Role.FOLLOWER or raft.failover_used == mark:
@@ -326,8 +327,9 @@ def resign(raft: Raft, reason: str) -> None:
 
 
 def _best_successor(raft: Raft) -> NodeId:
-    """The recently active follower with the highest match index among the incoming voters, or
-    NO_NODE if none of those followers has acknowledged all committed entries."""
+    """The recently active voting follower with the highest match index, or NO_NODE if none has
+    acknowledged all committed entries. During joint consensus, only the voters of the new
+    configuration qualify."""
     candidates = [
         (progress.match, -node)
         for node, progress in raft.progress.items()
