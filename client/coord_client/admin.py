@@ -113,7 +113,9 @@ class Admin:
         newest revision without history.
         """
         arguments: dict[str, object] = {} if through is None else {"through": through}
-        (floor,) = await self._call(rq.DROP_HISTORY, arguments, timeout_s=timeout_s)
+        (floor,) = await self._call(
+            rq.DROP_HISTORY, arguments, kind=Kind.IDEMPOTENT, timeout_s=timeout_s
+        )
         return int(floor)
 
     async def finalize_upgrade(self, timeout_s: float | None = None) -> int:
@@ -121,7 +123,7 @@ class Admin:
 
         This cannot be undone. Raises MembershipError if a down or outdated member prevents it.
         """
-        (level,) = await self._call(rq.FINALIZE_UPGRADE, timeout_s=timeout_s)
+        (level,) = await self._call(rq.FINALIZE_UPGRADE, kind=Kind.IDEMPOTENT, timeout_s=timeout_s)
         return int(level)
 
     async def sessions(self, timeout_s: float | None = None) -> list[dict[str, Any]]:

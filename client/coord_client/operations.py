@@ -63,12 +63,24 @@ class Kind(IntEnum):
     """A sent request fails with ConnectionLostError, and may have taken effect."""
     STREAM = 3
     """The request opens a watch, and is resent."""
+    IDEMPOTENT = 4
+    """The request is resent like a read, but may have taken effect once it has been sent."""
 
 
 class Operation:
     """One request. Invariant: a write that may have been applied has a nonzero ``seq``."""
 
-    __slots__ = ("deadline_ms", "in_flight", "kind", "later", "request", "resent", "seq", "waiter")
+    __slots__ = (
+        "deadline_ms",
+        "in_flight",
+        "kind",
+        "later",
+        "request",
+        "resent",
+        "seq",
+        "waiter",
+        "was_sent",
+    )
 
     def __init__(self, request: Request, waiter: Waiter, kind: Kind, deadline_ms: int) -> None:
         self.request = request
@@ -76,7 +88,7 @@ class Operation:
         self.kind = kind
         self.deadline_ms = deadline_ms
         self.seq = 0
-        self.in_flight = False
+        self.in_flight = self.was_sent = False
         self.resent: ResentRead | None = None
         """Corrects the result of a resent Get or Exists that later writes may have overtaken."""
         self.later: LaterWrite | None = None
@@ -87,6 +99,8 @@ class Operation:
         """Whether the request may have taken effect."""
         if self.kind is Kind.WRITE:
             return self.seq != 0
+        if self.kind is Kind.IDEMPOTENT:
+            return self.was_sent
         return self.kind is Kind.ONCE and self.in_flight
 
     @property

@@ -323,7 +323,7 @@ class Session:
                 operation.fail(error)
                 continue
             pending[xid] = operation
-            operation.in_flight = True
+            operation.in_flight = operation.was_sent = True
             out.append(frame)
             budget -= len(frame)
         if out:

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from coord.model import requests as rq
 from coord_client import Barrier, ConnectionState, Counter, Service, WorkQueue, errors
 from coord_client.discovery import drain
 from tests.support.client.helpers import client_of, forgetful_cluster, until
@@ -166,3 +167,34 @@ async def test_a_cancelled_start_is_undone_after_an_outage_without_delaying_the_
         assert "/services/web/a" in cluster.nodes
         cluster.down = set()
         await until(lambda: "/services/web/a" not in cluster.nodes)
+
+
+@pytest.mark.parametrize("name", ["drop_history", "finalize_upgrade"])
+@in_virtual_time
+async def test_an_admin_change_is_in_doubt_once_it_was_sent(cluster, name):
+    """A timeout said "not applied" of a change that cannot be undone."""
+
+    def cut_off(request):
+        if type(request) is rq.Admin and request.op == getattr(rq, name.upper()):
+            cluster.down = {"n1", "n2", "n3"}
+            cluster.connections[-1].is_mute = True
+            asyncio.get_running_loop().call_soon(cluster.cut)
+
+    async with client_of(cluster) as client:
+        change = getattr(client.admin, name)
+        cluster.before_request = cut_off
+        with pytest.raises(errors.OperationTimeoutError, match="may still be applied") as sent:
+            await change(timeout_s=1)
+        with pytest.raises(errors.OperationTimeoutError, match="was not applied") as unsent:
+            await change(timeout_s=1)
+        assert (sent.value.definite, unsent.value.definite) == (False, True)
+
+        cluster.down, cluster.before_request = set(), lambda _: None
+        await client.sync()
+        cluster.withheld = {rq.Admin}
+        resent = asyncio.create_task(change())
+        await asyncio.sleep(0.1)
+        cluster.withheld = set()
+        cluster.cut()
+        with pytest.raises(errors.NoAuthError):  # This is the server's answer to a non-operator.
+            await resent
