@@ -10,12 +10,15 @@ import random
 import pytest
 
 from coord.model import requests as rq
+from coord.model.acl import ALL, READ, Acl
 from coord.model.errors import (
     ConnectionLostError,
     MisuseError,
+    NoAuthError,
     NodeExistsError,
     NoSpaceError,
     OperationTimeoutError,
+    TransactionError,
 )
 from coord_client import Group, watches
 from coord_client.recipes import Membership
@@ -290,3 +293,30 @@ async def test_wait_changed_returns_each_change_once(cluster):
         assert await asyncio.create_task(view.wait_changed(1)) == {}
         with pytest.raises(OperationTimeoutError, match="a change of /g"):
             await asyncio.create_task(view.wait_changed(1))
+
+
+@in_virtual_time
+async def test_a_member_that_cannot_read_its_znode_cannot_update_but_can_leave(cluster) -> None:
+    """update() dropped the data silently, and leave() left the znode."""
+    cluster.create("/g")
+    async with client_of(cluster) as client:
+        member = await Group(client, "/g", acl=[Acl(ALL - READ, "world", "anyone")]).join("a", b"1")
+        await settle()
+        with pytest.raises(TransactionError) as caught:
+            await member.update(b"2")
+        assert caught.value.results[0] == NoAuthError.code
+        assert member.is_member
+        await member.leave()
+        assert members_of(cluster, "/g") == []
+
+
+@in_virtual_time
+async def test_a_refused_leave_is_logged(cluster, caplog) -> None:
+    """The others went on seeing the member, and nothing said why."""
+    async with client_of(cluster) as client:
+        member = await Group(client, "/g").join("a")
+        await member.update(b"2")
+        cluster.set_readable("/g/a", readable=False)
+        await member.leave()
+        assert members_of(cluster, "/g") == ["a"]
+        assert "member /g/a: leave refused" in caplog.text

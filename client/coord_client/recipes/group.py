@@ -13,9 +13,10 @@ from weakref import WeakKeyDictionary
 
 from coord.model.acl import Acl
 from coord.model.errors import (
-    OK,
+    CompareError,
     CoordError,
     MisuseError,
+    NoAuthError,
     NodeExistsError,
     NoNodeError,
     SessionExpiredError,
@@ -23,7 +24,7 @@ from coord.model.errors import (
 )
 from coord.model.events import ChangeKind
 from coord.model.paths import join, name_of, parent_of
-from coord.model.recipe_steps import RecipeSteps, checked_member_name
+from coord.model.recipe_steps import RecipeSteps, cause_of, checked_member_name
 from coord.model.recipes import ForeignPathError, is_drain_marker, kind_of, refuse_beside_members
 from coord.model.znode import Stat
 from coord_client._runtime.log import log, repr_of
@@ -66,7 +67,7 @@ class Group:
     KIND = "group"
 
     def __init__(self, client: Client, path: str, *, acl: Iterable[Acl] | None = None) -> None:
-        """An ``acl`` must grant WRITE for :meth:`Membership.update`."""
+        """An ``acl`` must grant READ and WRITE for :meth:`Membership.update`."""
         self._acl = checked_acl(acl)
         check_async_client(client)
         self._client = client
@@ -358,7 +359,7 @@ class Membership:
         except SessionExpiredError:
             return
         except TransactionError as error:
-            if error.results[0] == OK:
+            if error.results[0] != CompareError.code:
                 raise
             if self._stat is stat:
                 self._stat = None  # The znode was deleted. The rejoining task recreates it.
@@ -388,8 +389,21 @@ class Membership:
     async def _remove(self, stat: Stat) -> None:
         txn = self._client.returning()
         txn.compare(self._path, "czxid", "=", stat.czxid).delete(self._path)
-        with contextlib.suppress(TransactionError, SessionExpiredError):
-            await txn.commit(math.inf)
+        try:
+            with contextlib.suppress(SessionExpiredError):
+                await txn.commit(math.inf)
+        except TransactionError as error:
+            if isinstance(cause_of(error), NoAuthError):
+                await self._remove_unreadable(stat, error)
+
+    async def _remove_unreadable(self, stat: Stat, refusal: TransactionError) -> None:
+        # Unlike a comparison, a guard needs no READ, but it fails once the data has been updated.
+        txn = self._client.returning().guard(self._path, stat.mzxid).delete(self._path)
+        try:
+            with contextlib.suppress(SessionExpiredError):
+                await txn.commit(math.inf)
+        except TransactionError:
+            log.warning("member %s: leave refused, so it may remain: %s", self._path, refusal)
 
     async def __aenter__(self) -> Self:
         return self
