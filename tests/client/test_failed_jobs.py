@@ -9,8 +9,11 @@ import threading
 
 import pytest
 
+from coord.model import requests as rq
 from coord.testing import Cluster
 from coord_client import WorkQueue, connect, errors, sync
+from tests.support.client.helpers import client_of
+from tests.support.client.virtual import in_virtual_time
 from tests.support.polling import until, wait_until
 
 _paths = itertools.count()
@@ -242,3 +245,30 @@ def test_bad_options_are_rejected(client, path):
             client.work_queue(path, **options)
     with pytest.raises(errors.BadArgumentsError, match="dead_letters"):
         client.work_queue(path).requeue("100-now-0000000000")
+
+
+@pytest.mark.parametrize("fails_before", [rq.Get, rq.Multi])
+@in_virtual_time
+async def test_a_backoff_applies_to_a_consumer_that_listed_the_claims_earlier(
+    cluster, fails_before
+):
+    """After a delivery that left no backoff, a slower consumer retried a failed item at once."""
+    async with client_of(cluster) as one, client_of(cluster) as two:
+        fast, slow = WorkQueue(one, "/q", backoff_s=60), WorkQueue(two, "/q")
+        assert await slow.get_nowait() is None
+        await fast.put(b"")
+        await (await fast.get()).release()
+        submit, jobs = two._call, []
+
+        async def overtaken(request, *arguments, **options):
+            if type(request) is rq.Get and not jobs:
+                jobs.append(await fast.get())
+            if type(request) is fails_before and jobs and jobs[0].is_held:
+                with contextlib.suppress(KeyError):
+                    async with jobs[0]:
+                        raise KeyError
+            return await submit(request, *arguments, **options)
+
+        two._call = lambda *args, **options: asyncio.create_task(overtaken(*args, **options))
+        assert await slow.get_nowait() is None
+        assert jobs

@@ -22,6 +22,7 @@ from typing import Final, TypeVar
 from coord.model import requests as rq
 from coord.model.errors import (
     BadArgumentsError,
+    CompareError,
     NodeExistsError,
     NoNodeError,
     TransactionError,
@@ -102,6 +103,8 @@ class Deliveries:
         if f"{item}.attempts" in records:
             count = await queue.client.get(queue / f"claims/{item}.attempts", timeout_s=math.inf)
             clearing.insert(0, rq.Compare(count.path, "czxid", "=", count.stat.czxid))
+            if item not in claims.backoffs:
+                await self._check_no_backoff(item)
         if count is not None or item in self._interrupted:
             node = await queue.client.get(queue / f"items/{item}", timeout_s=math.inf)
             # Ignore counts older than the item: they belong to a deleted item with the same id.
@@ -115,6 +118,17 @@ class Deliveries:
                 await self.give_up(item, node.data, previous, (unclaimed, *clearing))
                 return None
         return Delivery(self, item, previous + 1, clearing)
+
+    async def _check_no_backoff(self, item: str) -> None:
+        """Raise CompareError if the item has a backoff, or a claim that could end in one.
+
+        The count that was just read may belong to a delivery that began after ``claims`` was
+        listed. If that listing showed a backoff, the attempt to delete it reveals such a delivery.
+        Otherwise only a new listing does.
+        """
+        claims = Claims(await self.queue.client.children(self.queue / "claims", timeout_s=math.inf))
+        if item in claims.held or item in claims.backoffs:
+            raise CompareError(f"another consumer has taken {item}")
 
     async def give_up(
         self, item: str, data: bytes, attempts: int, before: Iterable[rq.Operation]
