@@ -12,7 +12,7 @@ from coord.model.errors import CoordError
 from coord.model.work_queues import DeadLetter
 from coord_client._blocking.cancellation import Cancellable
 from coord_client._blocking.loop_thread import Background, on_new_thread
-from coord_client._runtime.log import repr_like
+from coord_client._runtime.log import log, repr_like
 from coord_client.arguments import check_function
 from coord_client.client import Client
 from coord_client.recipes import Barrier, DoubleBarrier
@@ -306,7 +306,8 @@ class SyncPartitioner:
 
         Blocks until :meth:`stop` is called or the client closes. If ``work`` raises
         OperationTimeoutError, ConnectionLostError or OverloadedError, it is restarted. A CoordError
-        from ``work`` is ignored once ``is_held`` is False. Any other Exception propagates.
+        from ``work`` is ignored once ``is_held`` is False. Any other Exception propagates,
+        or is logged if this member is already stopping.
 
         ``work`` runs on one thread per partition. A thread cannot be cancelled, so ``work`` must
         return once ``is_held`` is False: ``while not partition.wait_lost(timeout_s=1): ...``.
@@ -338,6 +339,10 @@ class SyncPartitioner:
             try:
                 with self._client.work.service(self._stopped.set):
                     await first_of(started[0], self._stopped.wait())
+                self._log_failure(started[0])
+            except asyncio.CancelledError:
+                self._log_failure(started[0])
+                raise
             except CoordError:
                 if is_forever or self._client.state is not ConnectionState.CLOSED:
                     raise
@@ -347,6 +352,14 @@ class SyncPartitioner:
         finally:
             if started:  # After Ctrl-C, the threads must finish before the session is closed.
                 self._background.run_or(asyncio.wait(started), None)
+
+    def _log_failure(self, task: asyncio.Task[None]) -> None:
+        """Log the error with which ``task`` answered its cancellation. No caller receives it."""
+        if not task.done() or task.cancelled() or (error := task.exception()) is None:
+            return
+        is_ours = isinstance(error, CoordError)
+        if not is_ours or self._client.state is not ConnectionState.CLOSED:
+            log.error("%r failed while stopping: %r", self, error, exc_info=not is_ours and error)
 
     def stop(self) -> None:
         """Stop this member permanently. ``run`` or ``run_forever`` returns once its work ends."""

@@ -318,3 +318,19 @@ def test_the_blocking_partitioner_follows_a_cache_and_survives_an_error(cluster)
         client.delete("/feeds/a")
         assert events.get(timeout=60) == "stop a"
     assert (running.result(), events.get_nowait()) == (None, "stop b")
+
+
+@pytest.mark.parametrize("method", ["run", "run_forever"])
+def test_an_error_of_blocking_work_that_is_stopping_is_logged(cluster, caplog, method):
+    """After stop(), run() returned without a trace of the failure, such as a failed last save."""
+
+    def work(partition):
+        one.stop()
+        partition.wait_lost()
+        raise ValueError("not saved")
+
+    with SyncClient(lambda: Client(cluster.connect_string, dial=cluster.dial)) as client:
+        one = client.partitioner("/p", ["a"], "one")
+        getattr(one, method)(work)
+    (logged,) = [each.getMessage() for each in caplog.records if each.exc_info]
+    assert "failed while stopping: ValueError('not saved')" in logged
