@@ -10,7 +10,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from typing import IO, Final, NamedTuple
 
 RETRY_S: Final = 5.0
@@ -48,6 +48,20 @@ def kill_group(leader: int) -> None:
         os.killpg(leader, signal.SIGKILL)
 
 
+async def _start_group(start: Awaitable[asyncio.subprocess.Process]) -> asyncio.subprocess.Process:
+    """Await the start of a command in a new session. A cancellation kills its process group."""
+    starting = asyncio.ensure_future(start)
+    try:
+        # If the start were cancelled, asyncio would kill the shell but not its children.
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with contextlib.suppress(OSError):
+            process = await starting
+            kill_group(process.pid)
+            await process.wait()
+        raise
+
+
 async def run_shell(
     command: str,
     output: int | IO[bytes],
@@ -60,7 +74,7 @@ async def run_shell(
     TimeoutError or OSError.
     """
     has_group = timeout_s is not None
-    process = await asyncio.create_subprocess_exec(
+    start = asyncio.create_subprocess_exec(
         *SHELL,
         env=shell_environment(command, variables),
         stdin=subprocess.DEVNULL,
@@ -68,6 +82,7 @@ async def run_shell(
         stderr=output,
         start_new_session=has_group,
     )
+    process = await (_start_group(start) if has_group else start)
     try:
         async with asyncio.timeout(timeout_s):
             return await process.wait()
