@@ -34,7 +34,7 @@ from coord.protocol.zookeeper.operations import (
 )
 
 DECODED_AT_ONCE: Final = 500
-"""The operations decoded per step, which takes a few milliseconds."""
+"""The number of operations decoded per step. A step takes a few milliseconds."""
 
 _SET: Final = rq.SET
 _new: Final = tuple.__new__

@@ -221,7 +221,7 @@ def decode(xid: int, operation: int, data: bytes, at: int, end: int) -> Item:
 
 
 def decode_vectors_in_slices(xid: int, operation: int, body: SlicedBody) -> Iterator[Item | None]:
-    """Decode an operation in WITH_VECTORS. Yields None after each slice, and then the Item."""
+    """Decode a create, setACL or setWatches in steps. Yields None between steps, then the Item."""
     while (item := _next_pass(xid, operation, body)) is None:
         yield None
     yield item

@@ -78,7 +78,7 @@ def challenge(first_token: bytes, nonce: bytes) -> bytes:
 
 
 def parse_response(token: bytes, nonce: bytes) -> Response:
-    """Decode the answer to the challenge with ``nonce``. Raises AuthFailedError."""
+    """Decode the answer to the challenge that carried ``nonce``. Raises AuthFailedError."""
     found = _directives(token)
     for name in _REQUIRED:
         if name not in found:
@@ -123,7 +123,7 @@ def _directives(token: bytes) -> dict[bytes, bytes]:
 
 
 def _text(raw: bytes) -> str:
-    """Decode as UTF-8, or else Latin-1. pure-sasl sends UTF-8 without the ``charset`` directive."""
+    """Try UTF-8 before Latin-1, because pure-sasl sends UTF-8 without declaring that charset."""
     try:
         return raw.decode()
     except UnicodeDecodeError:

@@ -1,7 +1,7 @@
 """Server codec of the ZooKeeper protocol: decodes requests, encodes replies and events.
 
-This is a hot path: it makes one pass over each socket read and one C call per header. The common
-forms of the frequent requests are decoded inline.
+This is a hot path, so the common forms of the frequent requests are decoded directly from the
+received bytes.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ _length_at: Final = struct.Struct(">I").unpack_from
 _int_at: Final = INT.unpack_from
 
 _DATA_HEAD: Final = struct.Struct(">IIqii")
-"""A reply's header and the length of its data."""
+"""Frame length, the reply header, and the length of the znode's data."""
 _STAT_BYTES: Final = 68
 _DATA_BODY_BYTES: Final = HEADER_BYTES + 4 + _STAT_BYTES
 _STAT_BODY_BYTES: Final = HEADER_BYTES + _STAT_BYTES
@@ -121,7 +121,7 @@ _new: Final = tuple.__new__
 
 
 class ZooKeeperCodec:
-    """One connection's codec. It buffers only undecoded input.
+    """One connection's codec. It buffers input, but no output.
 
     ``request_bytes_max`` bounds a request's frame, as ``jute.maxbuffer`` does.
     ``read_only_allowed`` is the read-only flag of the client's handshake, or None if no flag has
@@ -215,7 +215,8 @@ class ZooKeeperCodec:
     def _connect(self, body: Body) -> Connect:
         body.integer()  # The protocol version, which has never changed.
         last_revision, timeout_ms, session = body.long(), body.integer(), body.long()
-        session %= 2**64  # Make it unsigned: ZooKeeper servers above id 127 issue negative ids.
+        # Make it unsigned. A ZooKeeper server whose id exceeds 127 issues negative session ids.
+        session %= 2**64
         secret = body.buffer() or b""
         if not body.is_exhausted:
             self.read_only_allowed = body.boolean()
