@@ -31,7 +31,7 @@ def agreed(values: list[int]) -> int:
 
 
 def verdict(voters: Collection[T], votes: Mapping[T, bool]) -> Verdict:
-    """The outcome among ``voters``. Votes from other servers are ignored."""
+    """The outcome of an election among ``voters``. Votes from other servers are ignored."""
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)
     needed = majority(len(voters))

@@ -1,7 +1,7 @@
 """Linearizable reads that use neither log entries nor leases (dissertation §6.4).
 
-A read must see every write that completed before the read began. The leader's commit index covers
-those writes only if the leader has committed an entry of its own term and has not been replaced
+A read must see every write that completed before the read began. The leader's commit index may miss
+such a write if the leader has not yet committed an entry of its own term, or has been replaced
 without knowing it. The leader therefore waits for that first commit, records a read index, and
 starts a round of heartbeats with a new number. Answers from a majority to this round or a later one
 prove that no newer leader had been elected when the round began. The reads arrived before then, so

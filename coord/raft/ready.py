@@ -42,7 +42,7 @@ class Ready:
     leadership: tuple[Term, NodeId] | None
     """The term and its leader, if either has changed since the previous Ready."""
     needs_sync: bool
-    """Whether this Ready has something to write."""
+    """Whether this Ready has entries, a hard state or a configuration to write."""
     must_wait: bool
     """Whether ``needs_sync`` is true or there are ``messages_after``. If so, this Ready queues
     behind earlier Readys, and the driver must report it with ``persisted``."""
