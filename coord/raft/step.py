@@ -39,10 +39,10 @@ _FROM_LEADER = (AppendEntries, Heartbeat, InstallSnapshot)
 def step(raft: Raft, message: Message) -> None:
     """Apply the term rules of Raft §5.1, then pass the message to its handler.
 
-    A higher term makes this server a follower in that term, unless ``election.ignores_candidate``
-    holds. A message with a lower term is rejected. Handlers can therefore assume that a message
-    belongs to the current term. The exceptions are pre-vote requests and granted pre-votes, which
-    carry a proposed term that their handlers check.
+    A higher term makes this server a follower in that term, unless it ignores a candidate because
+    it has a live leader. A message with a lower term is rejected. Handlers therefore see only the
+    current term. The exceptions are pre-vote requests and granted pre-votes, which carry a proposed
+    term that their handlers check.
     """
     if message.term > raft.term:
         if not _raise_term(raft, message):
@@ -161,17 +161,17 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
 
 
 def _hears_a_majority(raft: Raft) -> bool:
-    """Whether ``Raft.is_active`` holds for a majority of the voters (dissertation §6.2)."""
+    """Whether a majority of the voters counts as recently heard from (dissertation §6.2)."""
     active = {node: int(raft.is_active(node)) for node in raft.electorate.voters}
     return bool(raft.electorate.agreed(active))
 
 
 def _is_stuck(raft: Raft) -> bool:
-    """Count a tick, and return whether pending entries have made no progress for too long.
+    """Count a tick, and return whether the leader must step down for lack of progress.
 
-    Progress needs both a commit and the leader's own disk write. A stuck leader must step down,
-    because its heartbeats would keep the followers from electing another. The exception is a leader
-    with ``is_indispensable`` set and a working disk.
+    Progress needs both a commit and the leader's own disk write. A stuck leader's heartbeats would
+    keep the followers from electing another. If its disk works, the driver can still keep it
+    leading by setting ``is_indispensable``.
     """
     mark = raft.log.applicable
     if mark >= raft.log.last or mark > raft.stuck_mark:

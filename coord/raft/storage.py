@@ -37,7 +37,7 @@ class Storage(Protocol):
         ...
 
     def slices(self, first: Index, last: Index, max_bytes: int) -> list[LogSlice]:
-        """The entries first..last inclusive, limited to ``max_bytes`` but at least one.
+        """The entries first..last inclusive, limited to ``max_bytes`` but at least one entry.
 
         Raises CorruptionError if a checksum fails. Raft does not catch it.
         """

@@ -93,8 +93,8 @@ class Member:
     client: str = ""
     http: str = ""
     publish_client: bool = True
-    """The znode /zookeeper/config lists client addresses only if every member has this flag. Below
-    feature level 2, it can be true despite the server's setting."""
+    """Whether this member lets /zookeeper/config list client addresses, which requires every
+    member's consent. Below feature level 2, it can be true despite the server's configuration."""
     election_port: int = 0
     """The election port that a ZooKeeper reconfig request gave, or 0. It is kept only until the
     server joins. The port is shown in /zookeeper/config, but elections do not use it."""
@@ -215,7 +215,7 @@ def _decode_member(data: bytes, offset: int) -> tuple[Member, int]:
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
     """Describes a snapshot of the state after entry ``index``, and the file that holds it. The log
-    also uses this type, without a file, as its compaction marker."""
+    also uses this type as its compaction marker, which identifies the last compacted entry."""
 
     index: Index
     term: Term
