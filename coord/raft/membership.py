@@ -165,11 +165,11 @@ def _check(raft: Raft, wanted: Membership) -> None:
 
 
 def is_caught_up(raft: Raft, progress: Progress) -> bool:
-    """Leader only: whether this member is ready to be a voter.
+    """Leader only: whether the member that ``progress`` tracks is ready to be a voter.
 
     A silent or lagging voter could delay commits. A learner also needs the newest configuration
-    entry, because an older one may list the learner's id with an earlier incarnation. The learner
-    would then refuse to vote (``Raft.may_vote``).
+    entry, because an older one may list the learner's id with an earlier incarnation. A server
+    that finds itself listed that way refuses to vote (``Raft.may_vote``).
     """
     lag = raft.log.commit - progress.match
     knows_itself = progress.match >= raft.electorate.index

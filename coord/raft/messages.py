@@ -143,8 +143,8 @@ class AppendRejected(Message):
 class Heartbeat(Message):
     """Asserts leadership and announces that the entry (``commit``, ``commit_term``) is committed.
 
-    ``read_round`` is the number of the heartbeat round. If it is 0, the message only announces the
-    commit index and requests no response.
+    ``read_round`` is the number of the heartbeat round. If it is 0, the message belongs to no
+    round and requests no response.
     """
 
     commit: Index
