@@ -139,7 +139,8 @@ class Raft:
         """The configuration in force. Invariant: ``configurations[-1]``."""
         self.membership_changed = False
 
-        self.role, self.is_leader = Role.FOLLOWER, False  # Invariant: they always agree.
+        # Invariant: ``is_leader`` is true exactly when ``role`` is LEADER.
+        self.role, self.is_leader = Role.FOLLOWER, False
         self.leader: NodeId = NO_NODE
         """The leader of ``term``, or NO_NODE if unknown. Invariant: at most one per term."""
         self.votes: dict[NodeId, bool] = {}
@@ -210,7 +211,7 @@ class Raft:
         self.uncommitted_bytes = 0
         self.append_batch: AppendBatch | None = None
         self.must_replicate = False
-        """Leader only: there may be something to send at the next Ready."""
+        """Leader only: whether there may be entries or commit updates for the next Ready."""
         self.awaiting: set[NodeId] = set()
         """The followers that have recently forwarded writes. The leader may report its durable
         index to them, so that they can commit sooner. The driver maintains this set."""
@@ -248,7 +249,8 @@ class Raft:
 
     @property
     def may_vote(self) -> bool:
-        """A server may vote unless the configuration lists its id with another incarnation.
+        """Whether this server may vote. It may not if the configuration lists its id with another
+        incarnation.
 
         A server whose disk was wiped has a new incarnation, and has lost its vote and entries.
         Voting again could elect a second leader in a term, or a leader that lacks committed
@@ -424,7 +426,7 @@ class Raft:
         self.reset_timer()
 
     def become_follower(self, term: Term, leader: NodeId) -> None:
-        """Enter ``term``, or return to following within the current one."""
+        """Become a follower in ``term``, which may be the current term."""
         require(term >= self.term, "term-monotonic", f"{self.term} → {term}")
         self._leave_role()
         if term > self.term:
