@@ -76,9 +76,9 @@ class RaftStatistics:
 
 
 def bootstrap_entries(membership: Membership) -> tuple[HardState, LogSlice]:
-    """The hard state and first entry of each initial member's log in a new, empty cluster.
+    """The hard state and first log entry of a server that bootstraps a new, empty cluster.
 
-    The entry holds the membership, at index 1 and term 1. All initial members have the same entry,
+    The entry holds the membership, at index 1 and term 1. Every such server writes the same entry,
     so no leader can overwrite it.
     """
     entries = LogSlice(Index(1), Term(1), EntryKind.CONFIG, [membership.encode()])
@@ -387,7 +387,7 @@ class RaftNode:
 
     @property
     def durable_index(self) -> Index:
-        """The newest entry that a crash of this node cannot lose."""
+        """The last index known to be durable on this server."""
         return self._raft.log.stable
 
     @property
@@ -424,7 +424,8 @@ class RaftNode:
 
     @property
     def stuck_ticks(self) -> int:
-        """The number of ticks for which this leader's pending entries have made no progress."""
+        """How many ticks this leader has waited for its next entry to be both committed and
+        locally durable."""
         return self._raft.stuck_elapsed if self._raft.is_leader else 0
 
     def is_confirmed_by(self, peer: NodeId, incarnation: Incarnation, term: Term) -> bool:

@@ -40,7 +40,7 @@ class Pacer:
 
     @property
     def is_idle(self) -> bool:
-        """Whether everything that was sent has arrived or is lost."""
+        """Whether no message counts as in transit."""
         return not self._sent
 
     def forget_link(self) -> None:
@@ -67,7 +67,7 @@ class Pacer:
         # A distant follower's round trip may exceed the target even when nothing is queued.
         target_ticks = max(target_ticks, 2 * self.fastest_ticks)
         fitting = min(size * target_ticks // ticks, size * GROWTH_MAX)
-        # Only a late answer shrinks the window. After a timely answer, ``fitting`` may be small
-        # just because little was sent.
+        # A timely answer must not shrink the window, since ``fitting`` may then be small just
+        # because little was sent.
         if ticks > target_ticks or fitting > self.window:
             self.window = max(WINDOW_BYTES_MIN, fitting)

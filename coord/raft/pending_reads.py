@@ -1,4 +1,4 @@
-"""The state of unconfirmed linearizable reads. ``read_index`` holds the protocol."""
+"""The state of unconfirmed linearizable reads. The ``read_index`` module confirms them."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Reads:
         self.remote: list[tuple[NodeId, int]] = []
         """Leader: the ``ReadRequest``s that are not in a round yet, as (follower, context)."""
         self.rounds: deque[Round] = deque()
-        """Leader: the rounds that a majority has not yet answered, oldest first."""
+        """Leader: the reads waiting for a majority's answer, by heartbeat round, oldest first."""
         self.round = 0
         """The number of the newest heartbeat round. A restart resets it to 0. Reusing numbers is
         safe, because answers carry their term and a server never leads the same term twice."""
