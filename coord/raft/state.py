@@ -211,7 +211,7 @@ class Raft:
         self.uncommitted_bytes = 0
         self.append_batch: AppendBatch | None = None
         self.must_replicate = False
-        """Leader only: whether there may be entries or commit updates for the next Ready."""
+        """Leader only: whether there may be something to send to followers in the next Ready."""
         self.awaiting: set[NodeId] = set()
         """The followers that have recently forwarded writes. The leader may report its durable
         index to them, so that they can commit sooner. The driver maintains this set."""
