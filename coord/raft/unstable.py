@@ -63,7 +63,7 @@ def joins(entries: LogSlice, other: LogSlice) -> bool:
 
 
 def joined(slices: list[LogSlice]) -> LogSlice:
-    """Merge the longest prefix of the consecutive ``slices`` that ``joins`` allows."""
+    """Merge the first of the consecutive ``slices`` with as many following ones as possible."""
     entries = slices[0]
     count = 1
     while count < len(slices) and joins(entries, slices[count]):
@@ -157,8 +157,8 @@ class Tail:
         return slices
 
     def gather(self, first: Index, max_bytes: int) -> tuple[LogSlice, int]:
-        """Merge entries from ``first`` on, up to ``max_bytes`` but at least one. Return the slice
-        and its approximate size."""
+        """Merge entries from ``first`` on, up to ``max_bytes`` but at least one entry. Return the
+        merged slice and its approximate size."""
         at = self._position(first)
         entries = self._slices[at]
         size = self._sizes[at]

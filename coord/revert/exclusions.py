@@ -19,7 +19,8 @@ from coord.revert.past import Past, State, read_current
 _Ask = Callable[[Any], Awaitable[tuple[Any, ...]]]
 _COMPARED_MAX: Final = 100
 _COMPARED_CHARS_MAX: Final = 1_000
-"""The search for typing mistakes compares pairs of paths, so their number and size are limited."""
+"""The search for typing mistakes compares each exclusion with many paths, so it limits the number
+of exclusions and the length of paths."""
 _WORD: Final = re.compile(r"[^\W_]+")
 _NUMBER: Final = re.compile(r"\d+")
 _PATTERN: Final = re.compile(r"[*?,]")
