@@ -78,7 +78,7 @@ async def _sent(call: Call, meta: SnapshotMeta) -> web.StreamResponse:
                 break
             offset += len(data)
             await send(call.request, response, data)
-            await call.take_turn()  # ``send`` never yields if the client reads fast.
+            await call.take_turn()  # ``send`` may never yield if the client reads fast.
     except ConnectionError:
         pass  # The client can tell from Content-Length that the download is incomplete.
     if offset < meta.length and call.request.transport is not None:

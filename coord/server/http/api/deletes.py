@@ -61,7 +61,7 @@ async def delete_all(call: Call, path: str, guard: rq.Guard | None) -> tuple[lis
 async def _delete_batches(
     call: Call, path: str, guard: rq.Guard | None
 ) -> AsyncIterator[tuple[int, int]]:
-    """Yield the revision and the size of each batch that has been deleted."""
+    """Yield the revision and the znode count of each deleted batch."""
     async with call.caller() as caller:
         await caller.ask(rq.Exists(path, False, int(ReadLevel.LINEARIZABLE)))
         for _ in range(RACES_MAX):

@@ -32,7 +32,7 @@ async def _resolve(call: Call, text: str) -> str:
     found = find_drain_name(name, endpoints, service["drained"])
     if found == name:
         return text
-    # A member that was left out of the list may have this id or address.
+    # ``members`` can be incomplete, and an omitted member may have this id or address.
     if len(members) < service["count"]:
         call.inputs.warn(f"{text} was taken literally, because not all instances could be checked")
         return text

@@ -36,7 +36,7 @@ async def download(call: Call) -> web.StreamResponse:
             await response.prepare(call.request)
             for at in range(0, len(text), CHUNK_BYTES):
                 await send(call.request, response, bytes(text[at : at + CHUNK_BYTES]))
-                await call.take_turn()  # ``send`` never yields if the client reads fast.
+                await call.take_turn()  # ``send`` may never yield if the client reads fast.
     return response
 
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 CHANGES_MAX: Final = 500
 READ_AT_ONCE: Final = 16
-"""How many changes to read before yielding to other work. Each can hold a megabyte."""
+"""How many changes to request at a time. Each can hold a megabyte."""
 VALUES_BYTES_MAX: Final = 4 * MIB
 """A page of history ends once its values exceed this size."""
 

@@ -51,7 +51,7 @@ PREVIEWS_MAX: Final = 100
 
 
 async def children(call: Call) -> web.StreamResponse:
-    """List a page of a znode's children by name in byte order, or those named by ``child``."""
+    """List a page of a znode's children, or those that the ``child`` parameters name."""
     path, query = call.path, call.query
     wants_previews, chosen = query.is_set("previews"), _chosen(call)
     limit = query.number("limit", 100, 1, PREVIEWS_MAX if wants_previews else CHILDREN_MAX)

@@ -68,7 +68,7 @@ def _published(schema: Schema) -> Schema:
     """Adapt a schema and its nested schemas for generators of typed clients."""
     found = dict(schema)
     if schema.get("type") == "integer":
-        found["format"] = "int64"  # The default of 32 bits holds neither a time nor a revision.
+        found["format"] = "int64"  # Generators default to 32 bits, too few for times or revisions.
     for key in ("items", "additionalProperties"):
         if key in schema:
             found[key] = _published(schema[key])

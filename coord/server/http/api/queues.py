@@ -72,7 +72,8 @@ def _count(
 ) -> Steps[int | None]:
     """Count a directory's children that match ``pattern``, or return None if it is unreadable.
 
-    With more than ``listed_max`` children, all are counted without checking their names.
+    With more than ``listed_max`` children, all are counted without checking their names. Otherwise
+    at most NAMES_MAX names are checked.
     """
     if (directory := (yield from look.child(path, name))) is None:
         return None if look.view.exists(join(path, name)) else 0

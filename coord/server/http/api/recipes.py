@@ -62,7 +62,7 @@ from coord.server.http.context.calls import Call, Endpoint
 
 FOUND_MAX: Final = 500
 LOOKED_MAX: Final = 20_000
-"""The most znodes that one listing request visits."""
+"""The most znodes that one listing request tests for a mark."""
 WAITERS_LISTED_MAX: Final = 100
 NAMES_MAX: Final = 10_000
 """The most children that are listed for one znode. Further waiters are not counted."""
@@ -90,14 +90,14 @@ class Kind(NamedTuple):
     """The possible lengths of the root znode's value. A search skips values of other lengths."""
     is_mark: Callable[[bytes], bool]
     describe: Callable[[Look, str], Steps[dict[str, Any] | None]]
-    """Describes the recipe at a path; None if it is gone or no longer readable."""
+    """Describes the recipe at a path. May return None if it is gone or unreadable."""
     schema: dict[str, Schema]
     has_values: bool = True
     """Whether a description has the values of the recipe's children."""
 
     @property
     def member(self) -> str:
-        """The name of the list in a response."""
+        """The JSON key under which a listing returns the recipes."""
         return self.word.replace("-", "_")
 
 
@@ -141,14 +141,14 @@ _Child = tuple[str, bytes, Stat]
 
 
 class Look:
-    """Reads recipes for one request, leaving out the znodes that the caller may not read."""
+    """Reads recipes for one request, subject to the caller's permissions."""
 
     def __init__(self, call: Call, view: View, kind: Kind) -> None:
         self.view = view
         self._node = call.node
         self._kind = kind
         self.revision = call.node.views.revision
-        """The revision that ``read_recipe`` reports. ``names`` updates it after each listing."""
+        """The revision that ``read_recipe`` reports. ``names`` updates it on listing children."""
         self.size = 0
         """The approximate response size of the znodes read so far, in bytes."""
         self._services: list[tuple[dict[str, Any], Iterator[_Child | None]]] = []
@@ -268,7 +268,8 @@ class Look:
         return found and (name, *found)
 
     def _later(self, path: str, names: Iterable[str]) -> Iterator[_Child | None]:
-        """Yield the remaining members while the service stays readable, and None for each pause."""
+        """Yield the remaining members while the service is readable, and None to let other work
+        run."""
         for name in names:
             child = yield from self.child(path, name)
             if child and (yield from self._is_marked(path)):
