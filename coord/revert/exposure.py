@@ -62,8 +62,7 @@ class Exposure:
     count: int = 0
     paths: list[str] = field(default_factory=list)
     granted: list[Acl] = field(default_factory=list)
-    """The excess permissions of the first few identities on any of the znodes, with ``world``
-    first."""
+    """The permissions that make the znodes too open, for a few identities, ``world`` first."""
     has_more_identities: bool = False
 
     @property

@@ -57,7 +57,7 @@ def acl_changes(
 
 def _change(then: State, now: State, children: int, needed: int, past: Past) -> AclChange:
     """Order one ACL change. ``children`` has the CREATE or DELETE bit if children are created or
-    deleted. ``needed`` has those bits and the permissions for advancing the sequence counter."""
+    deleted. ``needed`` also has both bits if the sequence counter will be advanced."""
     narrows, widens = bool(gained(now.acl, then.acl)), bool(gained(then.acl, now.acl))
     loses = bool(now.granted & ~then.granted)
     can_be_first = not (needed & ~then.granted or (widens and children & DELETE))

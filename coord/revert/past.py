@@ -64,14 +64,16 @@ class Past:
     descendants_changed: bool = False
     """Whether a non-recursive read of the history found changes below the root."""
     first_change: int = 0
-    """The revision of the first non-ephemeral change found by a recursive ``read_past``, or 0."""
+    """The revision of the first non-ephemeral change that a recursive ``read_past`` found in the
+    subtree, or 0."""
     kept: dict[str, Reason] = field(default_factory=dict)
     """The znodes to skip even if they differ. ``restore_acls`` can still restore their ACLs."""
     around: dict[str, Changed] = field(default_factory=dict)
     """Existing ancestors of the znodes to restore, read for their ACLs. An unreadable ACL is empty.
     Look for a parent's ACL here before looking in ``znodes``."""
     caller: tuple[Acl, ...] = ()
-    """An ACL that grants everything to the caller alone. Empty without a ``PERSONAL`` identity."""
+    """An ACL that grants everything to the caller alone. Empty unless the caller has a digest,
+    SASL or X.509 identity."""
     identities: tuple[Identity, ...] | None = None
     """The caller's identities. None if not read yet, or if a role lets the caller bypass ACLs."""
     inheriting: frozenset[str] = frozenset()
@@ -81,8 +83,8 @@ class Past:
     """The revision at which the target subtree was saved, or 0 if it may come from another path or
     cluster. None if the target is in the history."""
     saved_counters: dict[str, int] = field(default_factory=dict)
-    """The saved sequence counters of existing znodes, if the subtree was saved at the same path but
-    possibly in another cluster."""
+    """Sequence counters of existing znodes, from a file that may belong to another cluster. They
+    are used to finish an interrupted revert."""
     unknown_counters: set[str] = field(default_factory=set)
     """The znodes that may have issued higher sequence numbers than their ``counter`` says."""
 
@@ -110,8 +112,8 @@ async def read_past(
     deletes: bool = False,
 ) -> Past:
     """Read the znodes that changed since ``moment``. ``on_page`` gets the number read so far. With
-    ``deletes``, only deleted znodes are read, and ``with_delete`` merges repeated deletes. Raises
-    a RequestError, such as CompactedError."""
+    ``deletes``, only deletes are read, and ``then`` is the state just before a delete. Raises a
+    RequestError, such as CompactedError."""
     scope = {"path": path, "recursive": recursive, "until": until, "deletes": deletes}
     past = Past()
     async for page in history_pages(ask, scope, moment):
@@ -189,8 +191,7 @@ async def read_current(
 async def revision_before_deletes(
     ask: Callable[[rq.Admin], Awaitable[tuple[Any, ...]]], path: str, past: Past
 ) -> int:
-    """Return the revision before a recursive delete that was in progress at ``past.since``, or else
-    0."""
+    """Return the revision before a recursive delete that seems to span ``past.since``, or 0."""
     first, since = past.first_change, past.since
     while first and since:
         cursor = {"path": path, "since": since, "first_delete": first}
