@@ -1,4 +1,4 @@
-"""Previews and applies a revert, a copy or the load of an export, as ``coord revert`` does.
+"""Previews and applies a revert, a copy or the load of an export.
 
 The server keeps nothing between the two requests. The preview returns a fingerprint of its plan.
 The second request computes the plan again, and writes only if the fingerprint is the same.
@@ -114,8 +114,8 @@ _FLAGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class _File:
-    """An export to load. ``export`` is left out of the repr, because ``_fingerprint`` hashes the
-    resulting znode states in place of the file's contents."""
+    """An export to load. The fingerprint hashes this object's repr. ``export`` is left out of it,
+    because the resulting znode states are hashed instead."""
 
     export: readable.Export = field(repr=False)
     from_path: str | None

@@ -49,7 +49,7 @@ _ID_DIGITS_MAX: Final = 20
 _EPHEMERAL_BYTES: Final = 10
 """The assumed size of one ephemeral path when counting toward STEP_BYTES."""
 STEP_BYTES: Final = _EPHEMERAL_BYTES * EPHEMERALS_LISTED_MAX
-"""The bytes of ended sessions to decode before yielding to other work."""
+"""How many bytes of ended sessions' records to decode before other work may run."""
 
 
 async def listed(call: Call) -> web.StreamResponse:

@@ -1,7 +1,7 @@
 """Endpoints that search a subtree and measure its size, as ``coord find`` and ``coord du`` do.
 
 They walk the tree directly instead of through the caller's gateway connection, because other HTTP
-clients with the same address and user share that connection and would have to wait.
+clients with the same address and user may share that connection and would have to wait.
 """
 
 from __future__ import annotations

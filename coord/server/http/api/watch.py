@@ -144,7 +144,7 @@ async def _stream(
 async def _send_events(
     call: Call, caller: Caller, feed: Feed, encoder: _EventEncoder, response: web.StreamResponse
 ) -> None:
-    """Send events for STREAM_S. Raises CoordError if the watch ends sooner."""
+    """Send events for STREAM_S seconds. Raises CoordError or ConnectionError on an early end."""
     until_s = asyncio.get_running_loop().time() + STREAM_S
     while asyncio.get_running_loop().time() < until_s:
         pushes = await feed.next()
