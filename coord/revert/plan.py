@@ -280,9 +280,8 @@ def protection(path: str, state: State | None) -> Reason | None:
 
 
 def _transient_containers(past: Past, root: str) -> Steps[set[str]]:
-    """The containers below ``root`` that had no value and existed only for ephemeral znodes, like
-    the paths of Curator's locks. They come and go all the time, so writing to one would conflict.
-    """
+    """The containers below ``root`` that had no value and apparently existed only for ephemeral
+    znodes, like Curator's lock paths. They come and go, so writing to one could conflict."""
     found = set()
     all_transient: dict[str, bool] = {}
     for path in reversed((yield from sorted_in_steps(list(past.znodes)))):
@@ -449,8 +448,8 @@ def _plan_counters(
         is_written = path in items and items[path].action != "skip"
         now, count = znode.now, wanted.get(path, 0)
         if only_missing and now and not is_written:
-            # Skip a container or TTL znode, which can vanish at any time, unless it has numbered
-            # children.
+            # Skip a container or TTL znode, which can vanish at any time, unless a numbered child
+            # from the target state is missing or its number could be issued again.
             is_stable = znode.then and len(path) >= len(root) and not _can_expire(now)
             count *= bool(is_stable or path in numbered)
         is_denied = bool(count and now and not is_written and ~now.granted & (CREATE | DELETE))

@@ -1,6 +1,6 @@
 """Reads and writes the readable export: a subtree as JSON, for review, Git and text editors.
 
-The text depends only on the data, so it has no times, znode versions or cluster id. The reader
+The text has no times, znode versions or cluster id, which would clutter a diff. The reader
 rejects ambiguous input. docs/guide/export.md describes the format.
 """
 

@@ -34,7 +34,7 @@ class Saved(NamedTuple):
     """Whether this is a binary export, which records neither znode types nor which znodes it
     omits."""
     excluded: frozenset[str] = frozenset()
-    """Subtrees that the export lists as excluded, by the paths at which it is loaded."""
+    """The destination paths of the subtrees that a readable export lists as excluded."""
     inheriting: frozenset[str] = frozenset()
     """The new znodes whose ACL is copied from their parent."""
 
@@ -156,7 +156,7 @@ def _changed(
 
 
 def _children(znodes: Mapping[str, State]) -> Steps[Counter[str]]:
-    """Count each znode's children, which an export does not record."""
+    """Count each znode's children, because an export does not record that number."""
     counts: Counter[str] = Counter()
     for path in znodes:
         yield
