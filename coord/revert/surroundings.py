@@ -1,5 +1,5 @@
 """Reads what a plan needs besides the changed znodes: the ACLs of their parents, the identity of
-the caller, and the sequence counters that a file cannot know."""
+the caller, and sequence counters that advanced after the target subtree was saved."""
 
 from __future__ import annotations
 

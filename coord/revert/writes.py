@@ -23,8 +23,8 @@ from coord.revert.plan import Item, Plan
 Step = tuple[rq.Operation, ...]
 """Operations that belong in one transaction, usually those on one znode."""
 MANY_COUNTER_STEPS: Final = 100_000
-"""The total advance of sequence counters that counts as large. Each step takes a create and a
-delete, so a large advance can push the revert's target revision out of the history."""
+"""The total advance of sequence counters that counts as large. Each increment takes a create and
+a delete, so a large advance can push the revert's target revision out of the history."""
 _ACL_ENTRY_BYTES: Final = 16
 _INHERITED: Final = (Acl(CREATE, inherit_rules.SCHEME, inherit_rules.CALLER),)
 """Asks the server for the parent's ACL plus CREATE for this client. The client already has that
@@ -167,7 +167,7 @@ def _step(plan: Plan, item: Item) -> Step:
             changes.append(rq.SetAcl(path, change.after, version))
     else:
         if now is not None:
-            # Rewrite the current ACL unchanged, because only SetAcl tests the ACL version.
+            # Fail if the ACL has changed. Only SetAcl tests its version, so rewrite it unchanged.
             if now.granted & ADMIN and all(map(can_send, now.acl)):
                 changes.append(rq.SetAcl(path, now.acl, now.stat.aversion))
             changes.append(rq.Delete(path, now.stat.version))
@@ -181,8 +181,8 @@ def _step(plan: Plan, item: Item) -> Step:
 
 
 def _separated(steps: Iterator[Step]) -> Iterator[Step | rq.Create]:
-    """Yield the steps, splitting off a leading create that inherits its ACL. That create is sent
-    alone, because the server reads the parent's ACL before it applies the request."""
+    """Yield the steps, splitting off a leading create that inherits its ACL. It is sent alone: the
+    server copies the parent's ACL before applying a transaction, which might create the parent."""
     for step in steps:
         first = step[0]
         if isinstance(first, rq.Create) and first.acl == _INHERITED:

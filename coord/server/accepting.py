@@ -1,7 +1,7 @@
 """Accepts a few connections per iteration of the event loop.
 
-``loop.create_server`` accepts the whole backlog at once. That takes hundreds of milliseconds, and
-uses thousands of descriptors before the connection limit can refuse any.
+asyncio's default loop accepts the whole backlog at once. That can take hundreds of milliseconds,
+and use thousands of descriptors before the connection limit can refuse any.
 """
 
 from __future__ import annotations

@@ -19,8 +19,8 @@ _Holder = TypeVar("_Holder")
 class Buffers(Generic[_Holder]):
     """Limits the total size of a server's input or output buffers.
 
-    Above the limit, it calls ``drop`` to close the connections whose buffers have gone longest
-    without shrinking. Recorded sizes can be stale, so it first updates them with ``measure``.
+    Above the limit, it calls ``drop`` to close the connections that have gone longest without
+    reporting a smaller buffer. Sizes can be stale, so it first updates them with ``measure``.
     """
 
     def __init__(

@@ -78,7 +78,7 @@ class ClientConnection(asyncio.Protocol):
         self._head = b""
         self._address = ""
         self._partial = 0
-        """The total size of the reads since the last read that completed a request."""
+        """The number of bytes received since the last chunk of input that completed a request."""
         self._unsent = 0
         """The size of the last write, plus the bytes already in the transport's buffer."""
         self._longest = 0
@@ -144,7 +144,7 @@ class ClientConnection(asyncio.Protocol):
             self._on_closed(self)
 
     def pause_writing(self) -> None:
-        """Stop serving the client's requests until it has read its pending replies."""
+        """Hold back new read and write requests until the transport's buffer has drained."""
         if self._conn is not None:
             self._gateway.congested(self._conn)
 
