@@ -4,8 +4,10 @@ A new leader restarts all timeouts, because it cannot know which heartbeats its 
 acknowledged. If the leader changed every few seconds, a dead client would keep its locks for ever.
 But each heartbeat passes through some member, so together the members know which clients are gone.
 
-A *contact* is a request or ping from a client. The server that last attached a session reports it
-as *absent* after ``absence_ms_max`` (typically two timeouts) plus the grace period without contact.
+A *contact* is a heartbeat, such as a request or ping. The server that last attached a session
+reports it as *absent* after ``absence_ms_max`` (typically two timeouts) plus the grace period
+without contact.
+
 One report is not enough, because a server that has not yet applied the attach may still serve the
 client's older connection. The leader therefore names the session as a *suspect* to all members.
 Each member that can rule out a recent contact also reports the session as absent. Once all have
@@ -46,8 +48,8 @@ class Absences:
         self._served_ms = 0
         self._members: Sequence[int] = ()
         self._complete_ms = 0
-        """The value of ``_served_ms`` at startup or the last membership change. Contacts before
-        then may be unknown, because a previous process or a removed member may have had them."""
+        """The time of startup or the last membership change, on the clock that measures silence.
+        A previous process or a removed member may have received earlier contacts."""
         self.suspects: Sequence[Sequence[int]] = ()
         """The (session, generation) pairs that the leader last asked all members to report on."""
 

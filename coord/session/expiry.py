@@ -176,8 +176,8 @@ class ExpiryPolicy:
         self._absent, self.suspects = {}, []
 
     def free_some(self) -> None:
-        """Free some of the sessions that ``deactivate`` forgot. Call this regularly, even while the
-        policy is inactive."""
+        """Free the memory of some sessions that ``deactivate`` forgot. Call this regularly, even
+        while the policy is inactive."""
         self._tracker.free_some()
 
     # --- applied entries --------------------------------------------------------------------------
@@ -199,7 +199,7 @@ class ExpiryPolicy:
     ) -> list[int] | None:
         """Extend deadlines from a server's batch of (session, milliseconds since its last contact).
 
-        Returns the refused sessions: the unknown ones, and those whose expiry ``check`` returned.
+        Returns the refused sessions: the unknown ones, and those with a pending expiry.
         Returns None while inactive, and the batch must then not be acknowledged.
         """
         if not self._active:
