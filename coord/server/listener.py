@@ -200,7 +200,7 @@ class ListenedConnection(PacedConnection):
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Handle input, after ``before_input`` has let the server detect a stall of its process."""
+        """Handle input. ``before_input`` runs first, to detect whether this process was stalled."""
         if self._host is not None:
             self._listener.before_input()
             super().data_received(data)

@@ -1,6 +1,6 @@
 """Decodes socket input under the scheduler, and keeps socket buffers within their limits.
 
-When the scheduler's current time slice is used up, a long read is buffered and a scheduled job
+When the scheduler's current time slice is used up, large input is buffered and a scheduled job
 decodes it later. Requests keep their order, so the gateway and the client see only a delay.
 """
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from coord.server.newcomers import Newcomers
 
 SHORT_READ_BYTES: Final = 256
-"""A read this short, such as a heartbeat or one small request, goes to the codec on arrival, unless
+"""A socket read of up to this size, such as a heartbeat, goes to the codec on arrival, unless
 earlier input is waiting."""
 PIECE_BYTES: Final = 4 * KIB
 """The bytes to decode in one step, unless a single request is longer."""

@@ -42,7 +42,7 @@ log = logging.getLogger(__name__)
 
 class Token(NamedTuple):
     """A position in the event stream. ``history`` changes when the cluster is restored or
-    recreated. ``revision`` is the last revision that has been sent."""
+    recreated. A stream that resumes here continues with the changes after ``revision``."""
 
     history: int
     revision: int
