@@ -147,7 +147,7 @@ class QueuedTransport:
         self.update_registration()
 
     def change_queue(self, queue: ReadQueue) -> None:
-        """Leave the current queue. ``start`` must follow."""
+        """Move the socket to ``queue``. The caller must then call ``start``."""
         self._set_queued(False)
         self._queue = queue
 

@@ -122,7 +122,7 @@ def _rows(collector: Collector, *, brief: bool) -> Steps[list[dict[str, Any]]]:
 
 
 def _connections(collector: Collector, *, brief: bool = False) -> dict[str, Any]:
-    # ZooKeeper lists the clients of its TLS port separately. coord has one port.
+    # ZooKeeper lists the clients of its TLS port separately. coord has one client port.
     return {"connections": _rows(collector, brief=brief), "secure_connections": []}
 
 

@@ -258,8 +258,8 @@ def _latency(measured: Latencies) -> Latency:
 
 
 def _info_of(conn: Connection, brief: bool) -> ConnectionInfo:
-    """Describe a connection. Arguments are positional for speed, because a listing has
-    thousands."""
+    """Describe a connection. The fields are passed by position for speed, because a listing can
+    have thousands of connections."""
     traffic = conn.traffic
     is_congested = conn.pause_reasons != 0 and conn.is_congested
     head = conn.address, not conn.paused, is_congested, conn.backlog, traffic.received, traffic.sent

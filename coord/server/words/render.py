@@ -143,7 +143,7 @@ def _machine_rows(info: MonitorInfo) -> Iterator[tuple[str, object]]:
 
 def _quorum_rows(info: QuorumInfo) -> Iterator[tuple[str, object]]:
     yield "learners", info.learners
-    # Until 3.5, ZooKeeper called the "learners" row "followers". Dashboards still use that name.
+    # Before 3.6, ZooKeeper called the "learners" row "followers". Dashboards still use that name.
     yield "followers", info.learners
     yield "synced_followers", info.synced_followers
     yield "synced_non_voting_followers", 0

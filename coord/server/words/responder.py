@@ -46,7 +46,7 @@ class WordResponder:
 def answer_while_waiting(
     name: str, allowed: Collection[str], version: str, *, requires_login: bool
 ) -> str:
-    """Answer a word before the ``Node`` exists, as a server without a quorum would."""
+    """Answer a word before the ``Node`` exists, like a server that is not serving."""
     if refusal := _refusal(name, allowed, requires_login):
         return refusal
     if name == "envi":
