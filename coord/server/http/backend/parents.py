@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 PARENTS_MAX: Final = 100
-"""The most missing ancestors that ``make_parents`` or a recipe request may create."""
+"""The limit on ancestors created for one recipe request or one create with ``make_parents``."""
 
 
 async def create_with_parents(caller: Caller, create: Create) -> Reply:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Push
 
 PENDING_BYTES_MAX: Final = 8 * MIB
-"""If ``Feed.push`` counts more bytes than this, the stream ends, and the client can resume it."""
+"""The limit on a feed's count of buffered bytes. Above it, the stream ends and can be resumed."""
 CONGESTED_BYTES: Final = 2 * MIB
 """Above this many buffered bytes, the gateway pauses events, as it does for a full socket."""
 QUIET_S: Final = 10.0

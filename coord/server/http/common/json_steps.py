@@ -17,8 +17,8 @@ WINDOW_CHARS: Final = 16 * KIB
 ITEMS_MAX: Final = 100_000
 """The limit on the total number of items in arrays and objects longer than WINDOW_CHARS."""
 DEPTH_MAX: Final = 8
-"""The nesting limit for arrays and objects longer than WINDOW_CHARS. Each level wastes one decoding
-attempt."""
+"""How deeply ``loads_in_steps`` lets arrays and objects longer than WINDOW_CHARS nest. Each level
+wastes one decoding attempt."""
 
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
 
@@ -55,7 +55,7 @@ def loads(raw: bytes) -> Any:
 
 
 def loads_in_steps(raw: bytes) -> Steps[Any]:
-    """``loads`` in steps. Raises ValueError, RecursionError."""
+    """Decode JSON in steps. Raises ValueError or RecursionError."""
     decoder = _Decoder(raw.decode(json.detect_encoding(raw), "surrogatepass"))
     value, end = yield from decoder.value(decoder.skip(0), 0)
     if end < len(decoder.text):
