@@ -19,8 +19,8 @@ connection is still waiting."""
 
 
 class _Gate:
-    """The transport as aiohttp sees it. Reading stops while aiohttp has paused it or deferred input
-    is waiting to be parsed."""
+    """The transport as aiohttp sees it. Reading stops while aiohttp has paused it, and while there
+    is deferred input to parse."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self.held = b""

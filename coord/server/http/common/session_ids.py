@@ -30,7 +30,7 @@ def check_id_form(request: web.Request) -> None:
 def with_requested_ids(request: web.Request, encoded: bytes) -> bytes:
     """Convert the session ids in encoded JSON, or a chunk of it, to the requested form.
 
-    This works on the encoded text because watches share that text.
+    The conversion follows encoding, because watch streams share cached, encoded events.
     """
     if request.headers.get(SESSION_IDS) != "signed":
         return encoded

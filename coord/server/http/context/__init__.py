@@ -1,1 +1,1 @@
-"""What a handler receives: the request, the shared services and the operator check."""
+"""Support for request handlers, such as shared services, authentication and input checks."""

@@ -36,7 +36,7 @@ class LongAnswer(web.StreamResponse):
         with suppress(ConnectionError):
             await self.prepare(request)
             for number, chunk in enumerate(chunks):
-                if number:  # Pause here: ``send`` never yields if the client reads fast.
+                if number:  # Pause here: ``send`` may never yield if the client reads fast.
                     await take_turn(scheduler)
                 await send(request, self, chunk)
 
@@ -49,7 +49,7 @@ def add_members(response: web.StreamResponse, members: dict[str, Any]) -> None:
 
 
 def convert_ids(request: web.Request, response: web.StreamResponse) -> None:
-    """Give the session ids in a short JSON response the form that the request asks for."""
+    """Make the session ids in an already encoded JSON response signed, if the request asks."""
     is_json = response.content_type == JSON
     if is_json and isinstance(response, web.Response) and isinstance(response.body, bytes):
         response.body = with_requested_ids(request, response.body)

@@ -49,7 +49,7 @@ class Authentication:
         return proven
 
     def note_certificate(self, request: web.Request) -> None:
-        """Add the caller's certificate to ``in_use``, and release it when the connection closes."""
+        """Record that this connection uses the client's certificate, for expiry reports."""
         in_use, certificate = self._node.logins.in_use, request.get_extra_info("credential")
         # ``request.task`` lives as long as the connection.
         if certificate and in_use.add_certificate(request.task, certificate):

@@ -50,9 +50,9 @@ Handler = Callable[["Call"], Awaitable[web.StreamResponse]]
 
 
 class Endpoint(NamedTuple):
-    """One API route. ``path`` is in OpenAPI syntax, except that ``{path}`` may contain slashes.
+    """One HTTP route. ``path`` is in OpenAPI syntax, except that ``{path}`` may contain slashes.
 
-    ``query``, ``body`` and ``answer`` are JSON schemas, used by /v1/openapi.json and ``Inputs``.
+    ``query``, ``body`` and ``answer`` hold JSON schemas for /v1/openapi.json and input checks.
     """
 
     method: str
@@ -67,7 +67,7 @@ class Endpoint(NamedTuple):
     takes_bytes: bool = False
     """Whether the body may be raw bytes instead of JSON."""
     takes_file: bool = False
-    """Whether the body is an export file, whose keys its own parser checks."""
+    """Whether the body is an export file. If so, the export parser checks its keys."""
     is_lenient: bool = False
     """Whether unknown body keys that would normally be refused are only reported as ignored. This
     is for routes where a refusal could do harm, such as ending a session or leaving a lock held. A
@@ -103,9 +103,9 @@ class Call:
         self.inputs = inputs
 
     async def check(self, endpoint: Endpoint) -> None:
-        """Check the query, the headers and any unused body. Raises BadArgumentsError.
+        """Check the query, the headers, and any body sent to a route that takes none.
 
-        For a GET, only the query and the Coord-Session-Ids header are checked.
+        A GET has only its query and Coord-Session-Ids header checked. Raises BadArgumentsError.
         """
         self.inputs.check_query()
         check_id_form(self.request)
@@ -142,7 +142,7 @@ class Call:
         return path_of(self.request)
 
     def caller(self) -> AbstractAsyncContextManager[Caller]:
-        """This request's connection to the gateway."""
+        """Borrow a pooled gateway connection that acts for the request's sender."""
         return self.services.callers.acting_for(self.asked)
 
     def discloses(self, disclosure: Disclosure) -> None:
