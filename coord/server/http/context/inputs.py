@@ -1,7 +1,7 @@
 """Checks a request against its route's schemas, so that the client notices its mistakes.
 
 An unknown query parameter is refused. An unknown body key is normally refused if it looks like a
-value, a condition or an option (but see ``Endpoint.is_lenient``). Tolerated keys are reported in
+value, a condition or an option, unless a refusal could do harm. Tolerated keys are reported in
 the response's ``ignored`` member. The handlers check the values of known parameters and keys.
 """
 
@@ -80,7 +80,7 @@ class Inputs:
         self._route = route
         self._request = request
         self.remarks: dict[str, list[str]] = {}
-        """The members to add to a successful response."""
+        """The ``warnings`` and ``ignored`` lists to add to a successful JSON response."""
 
     def warn(self, text: str) -> None:
         self._remark("warnings", text)
@@ -289,8 +289,8 @@ class Inputs:
 
 
 def _is_unhashed(who: Any) -> bool:
-    """Whether a digest id has a colon but no valid hash. A bare name does not count, because it
-    either comes with a password or is refused by the gateway."""
+    """Whether a digest id has a colon but is not a valid ``user:hash``. A bare name does not count:
+    it either comes with a password or is refused by the gateway."""
     return isinstance(who, str) and ":" in who and bool(digest_complaint(who))
 
 

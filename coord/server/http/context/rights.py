@@ -1,4 +1,4 @@
-"""Authorization outside ACLs: operator actions and the paths shown in session reports."""
+"""Authorizes operator actions and backups, and filters the paths shown in session reports."""
 
 from __future__ import annotations
 
@@ -39,5 +39,6 @@ def _who(call: Call) -> authorization.Who:
 
 
 def _address(call: Call) -> str:
-    """The client's address, or "" behind a proxy, whose clients must not count as local."""
+    """The client's address, or "" if headers reveal a proxy, whose clients must not count as
+    local."""
     return "" if is_proxied(call.request) else call.asked.address

@@ -45,7 +45,7 @@ class Services:
         self.feeds: set[Feed] = set()
         self.large_bodies = asyncio.Semaphore(LARGE_BODIES_MAX)
         self.decoding = asyncio.Lock()
-        """``Call.json`` decodes one large body at a time, as each can grow 30-fold in memory."""
+        """Held while ``Call.json`` decodes a large body, which can grow 30-fold in memory."""
         self.long_work = asyncio.Semaphore(LONG_WORK_MAX)
         self.exports = asyncio.Semaphore(EXPORTS_MAX)
         self.backing_up = asyncio.Lock()

@@ -12,7 +12,7 @@ from coord.server.http.common.schemas import KEYS_BY_OP, Schema, resolved
 NAME_MAX: Final = 64
 """Unknown names are cut to this length before they are normalized or quoted."""
 _SAFEGUARDS: Final = ("version", "dryrun", "guard", "token")
-"""The names that are recognised even with a typing mistake."""
+"""Options that protect a write. They are recognised even if mistyped."""
 _OPTIONS: Final = frozenset({
     *_SAFEGUARDS, "acl", "check", "compare", "encoding", "exclude", "keepacls", "mode",
     "onlymissing", "operand", "password", "path", "permissions", "recursive", "ttlms", "value",
@@ -45,7 +45,7 @@ CONDITIONS: Final = frozenset({
     "exists", "compare",
 })  # fmt: skip
 _RELATIONS: Final = frozenset({"result", "operator", "comparison", "cmp", "rel", "not", "negate"})
-"""Likely guesses for ``relation``. Ignoring one would make the comparison test for equality."""
+"""Likely guesses for a comparison's ``relation`` key. Ignoring one would leave the default, =."""
 _CONCEPTS: Final = _by_word({
     "prevexist ifnotexists ifnonematch": "POST /v1/nodes/{path} only creates, and PUT only sets",
     "ttlms timeoutms": (
@@ -88,7 +88,8 @@ def accepted_by(route: Route) -> str:
 
 
 def _objects(schema: Schema, at: str = "") -> Iterator[tuple[str, Schema]]:
-    """Each object that a schema describes outside ``additionalProperties``, with its key."""
+    """Yield (enclosing key, schema) for objects with ``properties``, recursively.
+    ``additionalProperties`` is not searched."""
     schema = resolved(schema)
     if "properties" in schema:
         yield at, schema
@@ -113,11 +114,11 @@ def _places(route: Route) -> Iterator[tuple[str, str]]:
 
 
 class Vocabulary:
-    """An index of all routes' names, used to give advice on a name that a route does not take."""
+    """Gives advice on a key or parameter that a route does not take."""
 
     def __init__(self, routes: Collection[Route]) -> None:
         self.names: set[str] = set()
-        """The keys, parameters and condition operations that routes other than GET take."""
+        """Keys, parameters and condition operations that non-GET routes take."""
         self._places: dict[str, list[tuple[Route, str]]] = {}
         for route in routes:
             for name, place in _places(route):

@@ -1,4 +1,4 @@
-"""Limits plaintext on an HTTPS port to health probes, which cannot present a certificate."""
+"""Where TLS is required, limits plaintext to health probes, which cannot present a certificate."""
 
 from __future__ import annotations
 
