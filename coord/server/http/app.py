@@ -165,7 +165,7 @@ class _Connection(PacedHandler):
     __slots__ = ("_stalled", "is_silent", "is_spare", "others")
     is_spare: bool
     is_silent: bool
-    """True until a request reaches ``_keep_spare``. Only meaningful for a spare connection."""
+    """For a spare connection, whether it still awaits a request that passes the guards."""
     others: dict[_Connection, None]
     """The listener's connections, oldest first."""
     _stalled: asyncio.TimerHandle | None

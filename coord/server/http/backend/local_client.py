@@ -69,7 +69,7 @@ def _decoded(payload: bytes, acl_reads: set[int]) -> Incoming:
 def _lazy_acl_reply(payload: bytes, acl_reads: set[int]) -> Reply | None:
     """Decode a successful getACL reply whose xid is in ``acl_reads``, or else return None.
 
-    Its entries are decoded while they are iterated, so they never exist all at once.
+    Its entries are decoded while they are iterated, so they need not all exist at once.
     """
     unpacker = unpacker_of(payload)
     unpacker.read_array_header()
@@ -173,7 +173,7 @@ class Caller:
             on_end(self._ended)
 
     def pause_reading(self) -> None:
-        """Do nothing, because each HTTP request waits for its own reply."""
+        """Do nothing. Input is already limited, because each HTTP request waits for its reply."""
 
     def resume_reading(self) -> None:
         """Do nothing, because reading is never paused."""
@@ -266,7 +266,8 @@ class Caller:
     async def attached(self) -> None:
         """Open or attach the session if that has not been done yet.
 
-        Raises CoordError. If this server knows that it has no quorum, raises NotReadyError at once.
+        Raises CoordError. While this server refuses clients because its heartbeats are not
+        confirmed, raises NotReadyError at once.
         """
         if self._gateway.is_cut_off:
             self._gateway.note_refused(self.conn)

@@ -45,7 +45,7 @@ class _Attempt:
     patience_ms: int
     free_since_ms: int
     contender: tuple[str, int] | None
-    """The contender znode's path and creation revision, or None if it is gone or inaccessible."""
+    """The contender znode's path and creation revision. None means it is gone or inaccessible."""
 
 
 class LockAttempts:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coord.server.http.backend.local_client import Caller
 
 LOOK_AGAIN_S: Final = 1.0
-"""The longest that a waiting request sleeps between its heartbeats and checks of the queue."""
+"""The longest that a waiting request sleeps before its next queue check and heartbeat."""
 _LINEARIZABLE: Final = int(ReadLevel.LINEARIZABLE)
 _SESSION: Final = int(ReadLevel.SESSION)
 
@@ -51,7 +51,7 @@ class Grant(NamedTuple):
 
 
 class QueuePosition(NamedTuple):
-    """A waiter's position. ``before`` counts those ahead; ``behind`` names the znode to watch."""
+    """``before`` counts the contenders ahead of a waiter. ``behind`` names the znode to watch."""
 
     name: str
     before: int
@@ -59,7 +59,7 @@ class QueuePosition(NamedTuple):
 
 
 class CallerChannel:
-    """A recipe Channel over a ``Caller``."""
+    """Sends a recipe's requests through an in-process connection."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -80,7 +80,7 @@ class CallerChannel:
 
 
 class LockQueue:
-    """One recipe's queue, for one session."""
+    """Acquires and releases a lock or leadership for one session."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class LockQueue:
         """End a failed attempt that did not wait. Return the contender znode's path and czxid, or
         None if it is gone or unreadable.
 
-        A first attempt deletes its znode if nobody holds the lock. Otherwise that znode would make
+        A first attempt deletes its znode if nobody holds the lock. If kept, that znode would make
         the next session's attempt fail and leave a znode too, and a free lock could stay blocked
         for ever.
         """
