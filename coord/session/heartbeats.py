@@ -73,8 +73,8 @@ class HeartbeatBatch:
         """The latest batch's id. Ids start at the current time, so that after a restart, a late
         acknowledgement for the previous process matches no batch."""
         self.confirmed_ms = now_ms
-        """The leader has acknowledged all contacts recorded before this time. It has also
-        acknowledged a batch that was sent at or after this time. The initial value, before any
+        """The leader has acknowledged or refused all contacts recorded before this time. It has
+        also acknowledged a batch that was sent at or after this time. The initial value, before any
         acknowledgement, is this object's creation time."""
 
     def heard(self, session: int, now_ms: int) -> None:
@@ -122,7 +122,7 @@ class HeartbeatBatch:
     def acknowledged(self, batch_id: int, refused: Collection[int] = ()) -> Confirmed:
         """Handle the leader's acknowledgement, and return what it covers.
 
-        A late acknowledgement is valid, because the promised timeout starts at the ping.
+        Answering a ping late is safe, because the promised timeout starts when the ping is sent.
 
         The pings of ``refused`` sessions are dropped, because a reply would promise a timeout that
         the leader has not granted. Their clients ping again or learn that the session has ended.

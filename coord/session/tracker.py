@@ -19,7 +19,7 @@ from coord.model.limits import SESSION_TIMEOUT_MS_CEILING
 ANY_SERVER: Final = 0
 """The placeholder server id for a contact that is not attributed to a particular server."""
 EXTENSION_MS_FLOOR: Final = 5_000
-"""The lower bound of ``extension_ms_max``: enough time to replace a leader with a bad link."""
+"""The lower bound of ``extension_ms_max``: enough time to replace a leader whose link is bad."""
 EXTENSION_MS_CEILING: Final = 30_000
 
 
@@ -30,8 +30,8 @@ def extension_ms_max(timeout_ms: int) -> int:
 
 
 def absence_ms_max(timeout_ms: int) -> int:
-    """Return how long a session must be silent before a server reports it as absent unasked (see
-    ``absences``). The grace period comes on top. The result is long enough for the timeout plus
+    """Return how long a session must be silent, not counting the grace period, before a server
+    reports it as absent without being asked (see ``absences``). The result covers the timeout plus
     either the largest extension or a second full timeout."""
     return timeout_ms + max(timeout_ms, extension_ms_max(timeout_ms))
 
@@ -65,7 +65,8 @@ class _Row:
         self.heard_ms = now_ms
         self.deadline_ms = now_ms + timeout_ms
         self.extended_ms = extended_ms
-        """The tracker's ``_extended_ms`` when the last contact was recorded."""
+        """The tracker's total pause time when the last contact was recorded. Only later pauses
+        extend the deadline."""
         self.is_reported = False
         """Whether ``renew`` has been called for this session, even if the deadline did not move."""
         self.server = ANY_SERVER

@@ -12,8 +12,8 @@ from coord.store.apply.batch import ApplyContext
 
 
 def edit_accounts(ctx: ApplyContext, nonce: bytes, version: int, edits: list[Edit]) -> Steps[None]:
-    """Store the edits if the accounts are still at ``version``. The result contains only ``nonce``,
-    which identifies the request.
+    """Store the edits if the accounts are still at ``version``. The result's body contains only
+    ``nonce``, which identifies the request.
 
     A resent command is harmless, because its version no longer matches. No journal row is kept, so
     that history holds no password hashes.

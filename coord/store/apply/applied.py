@@ -57,7 +57,7 @@ class AppliedBatch:
     key in the table ``blobs``. The values stay readable in the tree's file until the next flush."""
     parts: list[tuple[int, int, int, int]]
     """(session, generation, seq, part number) of each entry that carried a part of a write too
-    large for one entry. Parts that apply ignored, such as duplicates, are included."""
+    large for one entry. Ignored parts, such as duplicates, are included."""
 
     def __init__(self, first: int, last: int, term: int) -> None:
         self.first = first
