@@ -112,7 +112,7 @@ class ApplyContext:
         self.format = state.format
         self.index = state.applied
         self.work = 0
-        """An estimate of the operations done in the current step."""
+        """An estimate of recent work, in operations, that is used to decide when to yield."""
         self.wall_ms = 0
         self.log_ms = state.log_ms
         self.first_block = state.first_block

@@ -40,7 +40,7 @@ def decode_in_steps(payload: bytes) -> Generator[None, None, tuple[int, int, lis
 
 
 def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
-    """Decode a command whose leading timestamps have been removed. Raises CorruptionError."""
+    """Decode a command that has no leading timestamps. Raises CorruptionError."""
     try:
         if not command.startswith((_ACCOUNTS_HEAD, *_MULTI_HEADS)):
             fields: list[Any] = msgpack.unpackb(command)
