@@ -51,8 +51,8 @@ _ARRIVING: Final = "arriving"
 _DATA: Final = (LOG, f"{TREE_PREFIX}[0-9]*", SNAPSHOTS)
 _PARTS: Final = (*_DATA, f"{LOG}.new", SUSPECT_FILE, ORIGIN_FILE, "leaders.*", "former-cluster.*")
 """The files that belong to one incarnation of a server, in the order in which they are set aside.
-The log comes first, so that it never stays behind without the rest, which may be the only evidence
-that it has lost entries."""
+The log comes first, so that it never stays behind without the other files. They may be the only
+evidence that the log has lost entries."""
 IS_EMPTY_WITH: Final = frozenset(
     {LOCK_FILE, RESERVE_FILE, REVOKED_FILE, QUARANTINE, _DRAFT, "lost+found"}
 )
@@ -70,15 +70,15 @@ def _places(directory: Path) -> list[Path]:
 
 
 def mention(directory: Path) -> str:
-    """Return a suffix for an error message that says where the directory's data was last set aside,
-    or "" if quarantine holds no log."""
+    """Return a suffix for an error message that names the newest quarantine directory containing a
+    log, or "" if none is found."""
     places = [place for place in _places(directory) if (place / LOG).exists()]
     return f"; the data that was last set aside is in {places[-1]}" if places else ""
 
 
 def quarantine_bytes(directory: Path) -> int:
-    """The disk space of the readable files in quarantine. This may run on the event loop, so at
-    most _MEASURED_FILES_MAX files are counted. One server's data has about ten."""
+    """Estimate the disk space used by the files in quarantine. This may run on the event loop, so
+    at most _MEASURED_FILES_MAX files are counted. One server's data has about ten."""
     total = 0
     walk = os.walk(directory / QUARANTINE)
     files = (Path(parent, name) for parent, _, names in walk for name in names)

@@ -73,8 +73,8 @@ def compact(directory: Path, on_step: Callable[[str], None]) -> Compacted:
                 node_id = RaftLog(env).identity.node_id
             # Free the reserved space, since the disk may be full. The server recreates the file.
             (directory / RESERVE_FILE).unlink(missing_ok=True)
-        # The server's settings are unknown here, so allow a remote file system in case they do. The
-        # map size need not be exact, because LMDB enlarges a map that is smaller than its file.
+        # The server's settings are unknown here, so assume that they allow a remote file system.
+        # The map size need not be exact, because LMDB enlarges a map that is smaller than its data.
         options = StoreOptions(
             node_id,
             os.urandom,
@@ -112,8 +112,8 @@ def _sizes(directory: Path) -> Sizes:
 
 
 def _drop_if_damaged(store: MemberStore, directory: Path) -> None:
-    """Delete the newest snapshot if it is up to date but corrupt. Otherwise a new snapshot would be
-    discarded as redundant, and the corrupt one would become the only copy of the data."""
+    """Delete the newest snapshot if it is up to date but corrupt. If it stayed, a new snapshot
+    would be discarded as redundant, and the corrupt one would become the only copy of the data."""
     newest = store.snapshots.newest()
     if newest is not None and newest.index == store.machine.applied_index:
         try:
