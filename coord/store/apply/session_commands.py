@@ -184,8 +184,8 @@ def _end(ctx: ApplyContext, row: SessionRow, reason: dict[str, Any]) -> Steps[No
 
 
 def _forget(ctx: ApplyContext, row: SessionRow) -> None:
-    """Remove the session from the open ones. If the entry's journal row names this session, first
-    call ``ctx.keep``, which takes the client's address from the open session."""
+    """Remove the session from the open ones. If the entry's journal row names this session, the
+    caller must append that row first, because its client address comes from the open session."""
     ctx.drop("sessions", session_key(row.id))
     drop_parts(ctx, row.id)
     ctx.sessions.end(row.id)

@@ -78,8 +78,8 @@ _SAMPLE_MAX_MASK: Final = DIGEST_SAMPLE_ENTRIES_MAX - 1
 class StateMachine:
     """The replicated state as of ``applied_index``.
 
-    ``digests`` holds (index, digest) samples, oldest first, at the indexes that ``_is_sampled``
-    selects. ``membership`` is the packed Raft membership of the newest applied CONFIG entry, or
+    ``digests`` holds recent (index, digest) samples, oldest first, which servers compare to detect
+    divergence. ``membership`` is the packed Raft membership of the newest applied CONFIG entry, or
     empty if there has been none.
     """
 
@@ -326,13 +326,13 @@ class StateMachine:
             self._env.begin_flush()
 
     def abort_flush(self) -> None:
-        """Stop the current flush, if there is one. The next flush writes its changes."""
+        """Stop the current flush, if there is one. Unwritten changes stay in memory for a retry."""
         self._env.abort_flush()
 
     def _store_state(self) -> None:
         """Add the state record and the digest samples to the coming flush."""
-        # Setting up the tree writes records outside any batch. The digest and size in ``_env``
-        # include those records, but the ones in ``_state`` might not yet.
+        # Setting up the tree writes records outside any batch, so the digest and size in ``_state``
+        # may be out of date. The totals in ``_env`` include those records.
         totals = self._env.totals
         state = self._state._replace(digest=totals.digest & MASK, size=totals.size)
         self._state = self._env.head = state
