@@ -51,7 +51,7 @@ class LogEnd:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """The result of a check. ``contents`` and ``log`` are None if absent or unreadable."""
+    """The result of a check. ``contents`` describes the newest tree or snapshot read, if any."""
 
     diagnosis: Diagnosis
     contents: Contents | None = None

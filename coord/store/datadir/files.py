@@ -198,7 +198,7 @@ class DirectorySnapshotStorage:
         self._files[meta.checksum].check_sum()
 
     def write(self, env: Environment, txn: ReadTxn) -> SnapshotMeta:
-        """Write a durable snapshot of the tree as ``txn`` sees it to ``<sha256>.draft``."""
+        """Write a snapshot of the tree as ``txn`` sees it to ``<sha256>.draft``. Syncs the data."""
         assert isinstance(env, LmdbEnvironment)
         draft = self._directory / _DRAFT
         metadata = read_metadata(env, txn)

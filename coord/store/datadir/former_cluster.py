@@ -1,4 +1,4 @@
-"""The file in which a restore or an import records the cluster that the new one replaces."""
+"""The file in which a restore or an import records which peers the new server should contact."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FILE_NAME: Final = "former-cluster.json"
 
 @dataclass(frozen=True, slots=True)
 class FormerCluster:
-    """The cluster that a restore or an import replaces, and the progress of that replacement."""
+    """What a server needs to start a new cluster after a restore or import, and its progress."""
 
     cluster: str
     """The former cluster's id in hexadecimal, or empty if the data was imported."""
@@ -30,8 +30,8 @@ class FormerCluster:
     cluster stops. The restored server normally waits for this time to pass before it first
     serves."""
     replaced: bool = False
-    """Whether the server has finished that wait, so that later starts skip it. A server
-    that is restored at other addresses can end the wait early if it finds the former cluster
+    """Whether the server has finished its initial wait before serving, which later starts then
+    skip. A server restored at other addresses can end the wait early if it finds the former cluster
     running. It then serves as a separate copy and takes over no clients."""
     seen_running: tuple[NodeId, ...] = ()
     """Peers that the restored server has seen running in a cluster other than the new one.

@@ -144,8 +144,8 @@ class Loader:
             blob = blob_key(*divmod(self._blobs, 2**16))
             self._put(tables.blobs, blob, data)
             data = blob
-        # Log time starts at the wall-clock time of the import, so a TTL keeps running from the
-        # znode's mtime instead of starting again.
+        # Log time, the clock for TTLs, starts at the import's wall-clock time, so a TTL keeps
+        # running from the znode's mtime instead of starting again.
         modified_ms = min(max(stat.mtime_ms, 0), self._wall_ms) if ttl_ms else 0
         if ttl_ms:
             data = records.TTL_FIELDS.pack(ttl_ms, modified_ms) + data
@@ -195,7 +195,7 @@ class Loader:
         self.close()
         if others:
             # Record the other members, so that this server contacts them at its first start. It
-            # refuses to serve while one of them runs another cluster, such as from a second import.
+            # delays serving while one of them runs another cluster, such as from a second import.
             peers = {other.id: other.peer for other in others}
             former_cluster.write(self._directory, former_cluster.FormerCluster("", peers, (), 0))
         restore.make_log(self._directory, members[0], cluster_id, meta)
