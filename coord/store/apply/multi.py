@@ -226,7 +226,7 @@ def _failed(failure: RequestError, done: int, count: int, bounds: Bounds) -> Out
 
 
 def _orders(comparison: list[Any]) -> bool:
-    """Whether a comparison applies < or > to the value, which requires reading all of it."""
+    """Whether a comparison applies < or > to a znode's data, which must then be read in full."""
     return bool(comparison[2] == "value" and comparison[3] in ("<", ">"))
 
 

@@ -120,8 +120,8 @@ def _drop_block(ctx: ApplyContext) -> Steps[None]:
 
 
 def _journal_page(ctx: ApplyContext, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
-    """About _PAGE_BYTES of journal records from the start of a range. A whole block is too much to
-    read at once, because its 64 entries can hold gigabytes."""
+    """Read journal records from a key range, stopping once they total at least _PAGE_BYTES. A whole
+    block is too much to read at once, because its 64 entries can hold gigabytes."""
     page, room = [], _PAGE_BYTES
     for found in ctx.txn.scan(ctx.tables.journal, start, stop):
         page.append(found)
