@@ -447,7 +447,7 @@ class Tree:
         record = self.nodes.load(key)
         if record is None or not is_at(record, raw):
             raise NoNodeError(path)
-        # A long record is slow to read. ``require`` counts that work too, but some callers skip it.
+        # A long record is slow to read. Count it here too, because some callers skip ``require``.
         if len(record) > acls.STEP_BYTES:
             self.acl_bytes += len(record)
         return key, record
@@ -462,7 +462,7 @@ class Tree:
         return blob[CRC_BYTES:]
 
     def remove(self, path: str, key: bytes, record: bytes) -> None:
-        """Delete a childless znode without checks, updating its parent and the index tables."""
+        """Delete a childless znode without checks, updating its parent and any owning session."""
         node = Node.of(record)
         assert node.children == 0, f"{path} has children"
         raw = path.encode()

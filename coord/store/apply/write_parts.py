@@ -43,8 +43,8 @@ def keep_part(
 def join_parts(
     ctx: ApplyContext, session: int, generation: int, seq: int, count: int
 ) -> Generator[None, None, list[Any] | None]:
-    """Join and delete the stored parts, and return the decoded write. If the write cannot be
-    applied, report its result and return None."""
+    """Join and delete the stored parts, and return the decoded write. If parts are missing or the
+    write is not the session's next one, produce its reply and return None."""
     row = ctx.sessions.get(session)
     # The limit on writes in flight depends on the write's ``acked`` field, which is unknown until
     # the parts are decoded. Pass seq − 1 as ``acked`` to postpone that check.

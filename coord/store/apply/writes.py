@@ -56,7 +56,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
     A session's writes take effect exactly once and in order (Raft §8, dissertation §6.3). After a
     leader change or a reconnect, the log can hold a write twice, or without its predecessor. A
-    write is therefore executed only if it carries the session's current generation and next
+    session's write is therefore executed only if it carries the current generation and next
     sequence number. Its result, even an error, is normally stored until the client acknowledges it,
     so that a duplicate gets the original reply. ``in_flight_max`` bounds the number of stored
     results. If a write fails the loop's simplified check of these rules, ``apply_write`` makes the
@@ -149,8 +149,8 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
 
 
 def _takes_steps(ctx: ApplyContext, fields: list[Any]) -> bool:
-    """Whether the loop must leave a command to ``dispatch``. Before a quota's stats znode is
-    created, ``dispatch`` must call ``measure_ahead`` to count the subtree's usage."""
+    """Whether the loop must leave a command to ``dispatch``. Before the loop creates a quota's
+    stats znode, ``dispatch`` must call ``measure_ahead`` to count the subtree's usage."""
     if fields[KIND] == requests.CREATE:
         return bool(fields[PATH].endswith(STATS_SUFFIX)) and ctx.tree.measured is None
     return fields[KIND] not in ctx.operations
