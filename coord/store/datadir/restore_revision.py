@@ -34,7 +34,7 @@ def start_revision(
 
     ``source_wall_ms`` is the time of the newest write in the data being restored, or 0 if unknown.
     ``floor`` normally comes from ``--revision-floor``. Raises ConfigError if ``floor`` is out of
-    range, or if no ``floor`` is given and the clock fails ``_check_clock``.
+    range, or if no ``floor`` is given and the clock is behind that data or too far in the future.
     """
     by_clock = clock_revision(wall_ms)
     if floor is None:

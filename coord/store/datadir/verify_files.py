@@ -56,7 +56,8 @@ def _refuse(file: Path, problems: list[str]) -> None:
 
 
 def verify_environment_in_child(kind: str, directory: Path, *, live: bool = False) -> None:
-    """Run ``verify_environment`` in a child process. Raises as ``check_process.judge`` does."""
+    """Run ``verify_environment`` in a child process. Raises CorruptionError, NewerFormatError, or
+    StorageError for other failures."""
     flags = ["--live"] if live else []
     check_in_child(directory / DATA_FILE, __name__, kind, str(directory), *flags)
 

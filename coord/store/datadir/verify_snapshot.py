@@ -43,7 +43,7 @@ def verify(path: Path) -> SnapshotFile:
 
 def verify_in_child(path: Path) -> None:
     """Run ``verify`` in a child process. Raises CorruptionError, NewerFormatError, or StorageError
-    if the file could not be checked."""
+    for other failures."""
     check_in_child(path, __name__, str(path))
 
 

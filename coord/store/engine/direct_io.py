@@ -1,7 +1,7 @@
 """Durable writes with Linux asynchronous direct I/O, one at a time, signalled through an eventfd.
 
 This avoids a writer thread, which costs about twenty system calls and interpreter lock handoffs per
-commit. libc has no wrappers for these calls, so they are made by number (``linux/aio_abi.h``).
+commit. libc does not wrap the AIO system calls, so they are made by number (``linux/aio_abi.h``).
 """
 
 from __future__ import annotations

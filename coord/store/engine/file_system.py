@@ -27,7 +27,7 @@ MOUNTS: Final = Path("/proc/self/mountinfo")
 
 
 def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
-    """Raise StorageError if ``directory`` is on a file system that ``is_remote`` matches. A file
+    """Raise StorageError if ``directory`` is on FUSE or a known non-local file system. A file
     system whose type cannot be determined is accepted."""
     kind = kind_of(directory, mounts)
     if kind is not None and is_remote(kind):
@@ -38,7 +38,7 @@ def require_local(directory: Path, mounts: Path = MOUNTS) -> None:
 
 
 def is_remote(kind: str) -> bool:
-    """Whether ``kind`` is a network, host-shared or FUSE file system."""
+    """Whether ``kind`` is FUSE or a known non-local file system type."""
     return kind in REMOTE or kind == "fuse" or kind.startswith(("fuse.", "fuseblk"))
 
 

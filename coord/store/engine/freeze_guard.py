@@ -2,8 +2,8 @@
 
 Beginning or ending an LMDB read transaction writes to LMDB's memory-mapped lock file. During a
 freeze that write blocks while py-lmdb holds the interpreter lock, which stops every thread. To
-avoid this, a thread first calls ``FreezeGuard.wait``, which writes zero bytes to a file. This write
-also blocks during a freeze, but it releases the interpreter lock.
+avoid this, a thread first calls ``FreezeGuard.wait``, which makes an empty write to a file. That
+write also blocks during a freeze, but it releases the interpreter lock.
 """
 
 from __future__ import annotations
