@@ -60,7 +60,7 @@ def live_structural_problems(file: Path) -> list[str]:
 def _are_spare_pages(problems: list[str]) -> bool:
     """Whether ``problems`` only describe values that occupy more pages than they need.
 
-    When a value shrinks within a transaction, LMDB keeps all of the value's pages. This happens to
+    If a transaction writes a value and then shrinks it, LMDB can keep its pages. This happens to
     LMDB's free list after a large delete. The verifier then reports the spare pages three times: in
     the value's page header, in the table's total, and as leaked pages. The three counts must agree.
     """

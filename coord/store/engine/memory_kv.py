@@ -42,7 +42,7 @@ class _Tree:
     """One table's records.
 
     Invariants: ``lows[0] == b""``; leaf i holds the keys in [lows[i], lows[i + 1]); ``leaves`` is
-    never empty; ``count`` and ``size`` are the sums over all records.
+    never empty; ``count`` is the number of records, and ``size`` estimates their bytes.
     """
 
     __slots__ = ("count", "leaves", "lows", "mutations", "size")
@@ -321,7 +321,7 @@ class MemoryEnvironment:
         """Whether a commit that fails with ``commit_error`` takes effect anyway, as it can on a
         real disk. This does not apply to a StorageError."""
         self.put_error: BaseException | None = None
-        """An injected fault, such as a full map, that fails only the next put."""
+        """An injected error that only the next put raises."""
 
     @classmethod
     def from_image(

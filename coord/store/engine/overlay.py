@@ -18,7 +18,7 @@ from coord.store.engine.layers import Layer
 
 Rows = Iterator[tuple[bytes, bytes]]
 Scan = Callable[[bytes, bytes | None], Rows]
-"""Yields the records with start <= key < stop."""
+"""A function of (start, stop) that yields the records with start <= key < stop."""
 
 GAP_KEYS_MIN: Final = 4
 """The fewest consecutive deleted keys that a scan skips with a seek. Reading fewer records is as

@@ -14,7 +14,8 @@ from coord.model.errors import CoordError
 
 T = TypeVar("T")
 Post = Callable[[Callable[[], None]], object]
-"""Schedules a call on the event loop, or calls at once if there is none. Any thread may use it."""
+"""Schedules a call on the event loop, or calls at once if there is no loop. It must be thread-safe
+if it is given to ``ThreadWorker``."""
 
 
 class Worker(Protocol):

@@ -18,7 +18,7 @@ from coord.store.engine.durability import start_writeback
 WRITEBACK_BYTES: Final = 2 * MIB
 WRITEBACK_WAIT_S: Final = 1.5
 LONG_COMMIT_BYTES: Final = 12 * MIB
-"""If a commit's expected size is at least this, writeback starts before the commit ends, because
+"""If a commit's expected size is at least this, writeback can start before the commit ends, because
 such a commit can take a third of a second."""
 _POLL_S: Final = 0.005
 
