@@ -160,8 +160,8 @@ def _require_own(directory: Path, owner: NodeId, node_id: NodeId) -> None:
 def _open_log(directory: Path, options: StoreOptions) -> Environment:
     path = directory / LOG
     # The log normally reaches back to the older of the two retained snapshots, so it can outgrow
-    # the tree. A full memory map would stop all members permanently, so the map is much larger than
-    # needed. It cannot be unlimited, because some machines have only 512 GiB of address space.
+    # the tree. A full memory map could stop all members, so the map is much larger than needed.
+    # It cannot be unlimited, because some machines have only 512 GiB of address space.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)
     if not environment_exists(path):
         if any(directory.glob(TREE_PREFIX + "[0-9]*")) or (directory / SNAPSHOTS).exists():

@@ -6,8 +6,8 @@ file system, but the result looks like a copy. ``coord repair --moved`` confirms
 
 The file ``origin`` records its own inode number and inode generation. The generation changes when
 a file system reuses an inode number. A copy of the file has another inode, so the recorded values
-no longer match. A copy is not detected if the file system reports no inode generations (overlayfs,
-ZFS), or if a whole volume is copied or reverted.
+no longer match. A copy is not detected if the file system reports no inode generations (such as
+overlayfs), or if a whole volume is copied or reverted.
 """
 
 from __future__ import annotations

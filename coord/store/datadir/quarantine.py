@@ -127,7 +127,7 @@ class DirectoryDoctor:
         return Finding(path)
 
     def _tree(self, log: RaftLog) -> Finding | None:
-        """Check the tree that the next start would open; None if there has never been one."""
+        """Check the server's current tree. Returns None if it has never had one."""
         shutdown_marker = log.shutdown_marker
         if shutdown_marker.generation == 0:
             return None

@@ -244,8 +244,8 @@ def restore(
 
 
 def require_empty(directory: Path, verb: str) -> None:
-    """Create the directory if it is missing. Raises StorageError on failure, and ForeignDataError
-    if it contains a name that is not in ``aside.IS_EMPTY_WITH``."""
+    """Create the directory if it is missing. Raises ForeignDataError if it is not empty (ignoring
+    entries such as the lock file), and StorageError on failure."""
     found = sorted(_create(directory) - aside.IS_EMPTY_WITH)
     if not found:
         return
@@ -329,7 +329,7 @@ def _occupant(directory: Path, *, is_verified: bool) -> _Occupant | None:
 def _in_place_of(
     occupant: _Occupant, former: former_cluster.FormerCluster
 ) -> former_cluster.FormerCluster:
-    """Update ``former`` with the peers known to ``occupant``, which may still be running."""
+    """Return ``former`` updated with the peers that ``occupant`` knew. They may still be up."""
     earlier, members = occupant.pending, occupant.members.members
     if earlier and (earlier.seen_running or earlier.cluster == former.cluster):
         # Keep the peers recorded for the earlier restore. Forgetting them would have the effect of
@@ -386,8 +386,8 @@ def _read(
         yield SnapshotFile(source), None
         return
     require_finished(source)
-    # If SOURCE already exists, ``mv TARGET SOURCE`` moves the data into a subdirectory of SOURCE.
-    # Refuse such a source, because the operator probably means that subdirectory.
+    # The operator may have moved the old data with ``mv TARGET SOURCE``. If SOURCE already existed,
+    # that data is now in a subdirectory. Refuse SOURCE, because the subdirectory is probably meant.
     if not is_own:
         aside.require_no_data_below(source, glob.escape(target.absolute().name))
     if not environment_exists(source / LOG):
