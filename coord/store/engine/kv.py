@@ -110,14 +110,15 @@ class Environment(Protocol):
     failures: tuple[type[Exception], ...]
     """The engine's own exceptions, which reads, ``put`` and ``delete`` may raise."""
     damage: tuple[type[Exception], ...]
-    """The subset of ``failures`` that indicates a corrupt file."""
+    """The subset of ``failures`` that is treated as corruption."""
     commit_checksum: int | None
-    """A nonzero 32-bit checksum that ``RaftLog`` sets before each commit. A newly opened
-    environment has the newest commit's checksum here, or None if that is unknown. At startup,
-    ``RaftLog`` computes the checksum again, and a mismatch shows that the disk has lost a write."""
+    """A nonzero 32-bit checksum of the Raft log's metadata and tail, which ``RaftLog`` sets before
+    committing. A newly opened environment has the newest commit's checksum here, or None if that is
+    unknown. At startup, ``RaftLog`` recomputes it, and a mismatch shows that a write was lost."""
 
     def table(self, name: str) -> Table:
-        """Open a table. A writable environment creates it if it is missing. See rule 4 above."""
+        """Open a table, which must happen before any transaction that uses it begins. A writable
+        environment creates it if it is missing."""
         ...
 
     def read(self) -> ReadTxn:

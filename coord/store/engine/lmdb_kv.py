@@ -274,7 +274,7 @@ class LmdbEnvironment:
         """Begin writing, after waiting for any other writer. Raises StorageError,
         CorruptionError."""
         try:
-            self._env.reader_check()  # Free the pages that killed readers still pin.
+            self._env.reader_check()  # Release pages still pinned by dead reader processes.
             return LmdbWriteTxn(self._env.begin(write=True), self)
         except lmdb.Error as error:
             raise self._not_begun("write", error) from error
@@ -444,7 +444,7 @@ def open_reader(directory: Path, *, live: bool) -> LmdbEnvironment:
         raise StorageError(f"{file}: cannot open: {error}") from error
     try:
         if live:
-            env.reader_check()  # Free the pages that killed readers still pin.
+            env.reader_check()  # Release pages still pinned by dead reader processes.
         return LmdbEnvironment(env, file)
     except BaseException:
         env.close()
@@ -532,7 +532,7 @@ def _open(
             sync=sync,
             lock=lock,
             readahead=True,  # Without readahead, an uncached 1 MiB value takes 256 disk reads.
-            meminit=True,  # Zero unused page space, which could otherwise leak passwords.
+            meminit=True,  # Clear unused page space, which could otherwise leak passwords.
             lib_version=_LIB_VERSION,
         )
     except lmdb.MemoryError as error:
