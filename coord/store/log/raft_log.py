@@ -300,7 +300,7 @@ class RaftLog:
 
     def begin(self, batch: list[LogWrite]) -> Begun:
         """Fill a transaction with ``batch``. The caller makes it durable and then calls ``finish``,
-        and other writes block until then. Raises the same errors as ``write``."""
+        and other writes block until then. Raises StorageError, CorruptionError."""
         if self._failure is not None:
             raise StorageError(f"{self._name}: an earlier commit failed: {self._failure}")
         self._turn.acquire()
@@ -493,8 +493,8 @@ class RaftLog:
         """The marker (compaction point) for compacting the log through ``index``.
 
         The marker gets the newest snapshot's membership, which may come from an entry after
-        ``index``. The entries between ``index`` and that snapshot stay in the log, so Raft finds
-        earlier memberships there.
+        ``index``. That entry is committed, so no truncation can make Raft return to the membership
+        that was in force at ``index``.
         """
         assert self._snapshot is not None, "the log is compacted only behind a verified snapshot"
         assert index <= self._snapshot.index, "the snapshot does not cover the compaction"
