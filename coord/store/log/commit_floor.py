@@ -36,7 +36,7 @@ class CommitFloor:
         self.number = 0
         """The number of the newest commit known to be durable, or 0 if none is known."""
         self.commit_checksum = 0
-        """The ``Environment.commit_checksum`` of commit ``number``."""
+        """The checksum that was stored with commit ``number``."""
         with suppress(OSError, ValueError):
             path = directory / FLOOR_FILE
             self._decode(path.read_bytes()[:_SIZE] if read_only else self._open(path))

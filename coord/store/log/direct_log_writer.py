@@ -48,7 +48,7 @@ class _Writing:
         """The thread that writes a record too large for the rest of the redo file's current
         half."""
         self.error: BaseException | None = None
-        """The write's error, set before its completion is handled."""
+        """Why writing the record failed, or None."""
 
 
 class DirectLogWriter(MeasuredLogWriter):

@@ -44,7 +44,8 @@ class LogExtent(NamedTuple):
         return self.terms[at - 1][1]
 
     def appended(self, entries: LogSlice, tail: bytes) -> LogExtent:
-        """The extent after appending ``entries``. ``tail`` is the start of their last record."""
+        """The extent after appending ``entries``, whose last record starts with the bytes in
+        ``tail``."""
         last, terms = entries.last, self.terms
         if not terms or terms[-1][1] != entries.term:
             assert not terms or terms[-1][1] < entries.term, "the term of entries decreases"
@@ -150,7 +151,8 @@ class LogStarts:
         return following < len(self._starts) and self._starts[following] <= self._first
 
     def take_obsolete(self, most: int) -> array[int]:
-        """Forget up to ``most`` of the oldest obsolete records, and return their first indexes."""
+        """Forget the oldest obsolete records, and return their first indexes. ``most`` limits how
+        many."""
         begin = self._gone
         end = max(begin, bisect_right(self._starts, self._first, begin) - 1)
         self._gone = min(end, begin + most)
@@ -187,7 +189,7 @@ class LogVolume:
 
     def add(self, last: Index, size: int) -> None:
         """Count a written entry batch of ``size`` bytes that ends at index ``last``. If the batch
-        replaces truncated entries, their bytes still count until a snapshot covers them."""
+        replaces truncated entries, their bytes are not subtracted."""
         while len(self._samples) > 1 and self._samples[-1][0] >= last:
             self._samples.pop()
         self._total += size

@@ -179,6 +179,6 @@ HARD_STATE: Final = MetaRecord(
 )
 MEMBERSHIP: Final = MetaRecord(b"membership", Membership.encode, Membership.decode)
 GUEST: Final = MetaRecord(b"guest", _plain, _plain)
-"""The record that stores ``RaftLog.is_unlisted``."""
+"""Stores whether a joining server has yet to record that a committed membership lists it."""
 MARKER: Final = MetaRecord(b"marker", meta_to_list, meta_from_list)
 SHUTDOWN_MARKER: Final = MetaRecord(b"trust", list, lambda parts: CleanShutdownMarker(*parts))

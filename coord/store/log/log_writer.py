@@ -36,7 +36,8 @@ class LogWriter(Protocol):
         ...
 
     def close(self) -> None:
-        """Stop. On a real disk, write everything queued first. Callbacks may run afterwards."""
+        """Finish the queued writes and stop. Callbacks may run afterwards. Test doubles may drop
+        the writes."""
         ...
 
 
@@ -47,7 +48,7 @@ class MeasuredLogWriter:
         self.durations = Histogram(DURATION_BOUNDS_S)
         """The seconds that each transaction took to become durable."""
         self.commits = 0
-        """The transactions that this writer has made durable."""
+        """The number of transactions made durable."""
         self.writes = 0
         """The number of writes in durable transactions. writes / commits is the mean group size."""
 
@@ -64,7 +65,7 @@ class MeasuredLogWriter:
 
 
 class ThreadLogWriter(MeasuredLogWriter):
-    """Commits on a dedicated thread."""
+    """Writes the log on a dedicated thread."""
 
     def __init__(self, log: RaftLog, post: Post) -> None:
         super().__init__()
