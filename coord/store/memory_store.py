@@ -117,8 +117,8 @@ class SimDisk:
             self.boot += 1
 
     def fail_log(self, error: OSError | None, *, stays: bool = False) -> None:
-        """Make the open log's next commit fail with ``error``, or cancel the fault with None. With
-        ``stays``, the failed commit reaches the disk anyway."""
+        """Make the open log's next commit raise a StorageError caused by ``error``. None cancels
+        the fault. With ``stays``, the failed commit reaches the disk anyway."""
         if self._log_env is not None:
             self._log_env.commit_error, self._log_env.failed_commit_stays = error, stays
 

@@ -100,8 +100,7 @@ class RedoEnvironment:
         self._turn = Lock()
         """The lock that the open write transaction holds."""
         self._checkpointing: Layers = {}
-        """The changes that ``_begin_checkpoint`` saves. They are newer than LMDB and older than
-        ``_dirty``."""
+        """Changes moved out of ``_dirty`` for a checkpoint. They stay here until it succeeds."""
         self._checkpointer: Thread | None = None
         self._dirty_bytes = 0
         """The size of the records committed since the last checkpoint began."""
@@ -204,7 +203,7 @@ class RedoEnvironment:
         """Do nothing, because every commit is already durable."""
 
     def used_bytes(self) -> int:
-        """Bytes of the records in LMDB and their index pages."""
+        """The approximate size of the data in LMDB, excluding uncheckpointed changes."""
         return self._engine.used_bytes()
 
     def close(self) -> None:
@@ -241,7 +240,7 @@ class RedoEnvironment:
         """Encode the next commit as a redo record. Raises StorageError, CorruptionError.
 
         To finish the commit, call ``persist``. Alternatively, if the record fits in the current
-        half of the redo file, write the record durably yourself and then call ``settle``.
+        half of the redo file, write it durably yourself, then call ``file.advance`` and ``settle``.
         """
         self._raise_failure()
         return Staged(self._number + 1, self.commit_checksum or 0, self._base.salt, changes)

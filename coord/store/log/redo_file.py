@@ -23,8 +23,8 @@ class RedoFile:
     """An open redo file. One thread writes at a time."""
 
     def __init__(self, path: Path, half_bytes: int) -> None:
-        """Open the file, and fill it with zeros if it is missing or has another size. Raises
-        StorageError."""
+        """Open or create the file. If its size is not twice ``half_bytes``, resize it and fill it
+        with zeros. Raises StorageError."""
         assert half_bytes == blocks_bytes(half_bytes), "halves consist of whole blocks"
         self.path = path
         self.half_bytes = half_bytes

@@ -1,4 +1,4 @@
-"""Encodes redo records, each holding the changes of one log commit. No I/O.
+"""Encodes redo records, each holding one *commit* (a storage transaction of the Raft log). No I/O.
 
 Records start at multiples of 4 KiB, so a write never changes a block of the previous record:
 
