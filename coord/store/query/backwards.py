@@ -12,7 +12,7 @@ from coord.store.tables.znode_record import Node, packed_acl_of
 
 
 class Earlier(NamedTuple):
-    """A past change of one znode, without the znode's old or new data."""
+    """A past change of one znode, and the journal row that records it."""
 
     row: Row
     path: str

@@ -31,7 +31,7 @@ _CHANGE_BYTES: Final = 200
 
 
 class BudgetSpentError(Exception):
-    """The request has used up one of its work budgets. A later request continues the work."""
+    """The request has used up one of its work budgets. A later request can continue the work."""
 
 
 class DecodedRow:

@@ -53,12 +53,11 @@ DECODED_BYTES: Final = 64 * 1_024
 """The approximate size of the pieces in which spilled changes are decoded. One entry can have very
 many changes, such as 50,000 when a session ends."""
 SKIPPED_MAX: Final = 500
-"""The limit on how many newer changes ``history_of`` skips to find the start of a page."""
+"""The most revisions of a path that ``history_of`` skips to find the start of a page."""
 CHANGE_WEIGHT: Final = 4_096
-"""The work, in bytes, that is counted for decoding one change or building its history item."""
+"""The work in bytes that ``history_of`` counts to decode a change, and again to yield it."""
 IDENTITY_WEIGHT: Final = 128
-"""The additional work of building a history item, for each identity of the client that wrote the
-change."""
+"""The additional work of yielding a change, for each identity of the client that wrote it."""
 ROW_WEIGHT: Final = 512
 SEARCHED_BYTES: Final = 1_024 * 1_024
 """The work, in bytes, at which a step ends."""
@@ -93,7 +92,7 @@ class JournalReader:
         self.spilled_bytes = 0
         """The bytes read so far from the records of spilled rows."""
         self.work = 0
-        """The work done so far to read journal records and decode rows, except by ``step_end``."""
+        """The estimated work of this reader's journal reads. ``step_end`` does not add to it."""
         self._block = -1
         self._rows: dict[int, memoryview] = {}
         """The undecoded rows of ``_block``, by revision. Lookups often hit the same block."""
@@ -121,8 +120,8 @@ class JournalReader:
                     yield row
 
     def step_end(self, index: int, until: int) -> int:
-        """Return a revision such that reading the rows from ``index`` to that revision takes about
-        one step. The result is at most ``until``."""
+        """Return the revision at which to stop reading the rows after ``index``, so as to limit the
+        work to about one step. The result is at most ``until``."""
         work = 0
         for block, record in self._blocks(index, until):
             work += len(record) + JOURNAL_BLOCK_ENTRIES * ROW_WEIGHT
@@ -373,10 +372,11 @@ def history_of(
     the path's previous change. With ``before``, only older revisions are yielded. Values are read
     lazily. An item of None marks a pause, during which entries may be applied.
 
-    If revision ``before`` is retained but did not change the path, the newer changes are skipped
-    one by one. If there are more than SKIPPED_MAX, BadArgumentsError is raised before any change is
-    yielded. Raises CompactedError if a revision is trimmed while it is read. Raises LimitError
-    between revisions if the bytes read from spilled rows exceed a nonzero ``read_bytes_max``.
+    If revision ``before`` is retained but did not change the path, the path's newer revisions are
+    skipped one by one. If there are more than SKIPPED_MAX, BadArgumentsError is raised before any
+    change is yielded. Raises CompactedError if a revision is trimmed while it is read. Raises
+    LimitError between revisions if the bytes read from spilled rows exceed a nonzero
+    ``read_bytes_max``.
     """
     walk = _Walk(new_journal)
     if before is not None:
@@ -421,7 +421,7 @@ def page_start(
 
     Passing the result to ``history_of`` in place of ``before`` selects the same changes, and saves
     that function the search. Raises BadArgumentsError if the search would skip more than
-    SKIPPED_MAX changes.
+    SKIPPED_MAX of the path's revisions.
     """
     return _page_start(_Walk(new_journal), path, head, before)
 
@@ -489,7 +489,7 @@ def deleted_acls(packed: bytes) -> list[tuple[str, bytes]]:
 
 
 def head_of(txn: ReadTxn, tables: Tables, key: bytes, record: bytes | None) -> int:
-    """The revision of a znode's last recorded data or ACL change. History may no longer retain it.
+    """The revision of a znode's last recorded create, set or set_acl. It may have been trimmed.
 
     ``record`` is the znode's record, or None if the znode does not exist. For a missing znode, the
     result is the revision that deleted the znode, or 0 if there is no tombstone.
