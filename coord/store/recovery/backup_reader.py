@@ -1,4 +1,4 @@
-"""Reads single znodes from a backup, on any system and without the server's dependencies."""
+"""Reads individual znodes from a backup, on any system and without the LMDB library."""
 
 from __future__ import annotations
 

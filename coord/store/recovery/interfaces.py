@@ -16,7 +16,7 @@ from coord.store.tables.tree_metadata import TreeMetadata
 
 
 class TreeStorage(Protocol):
-    """Stores the generations of the tree. Each is built once, under a new number."""
+    """Stores the tree. Each time it is built anew, it becomes a new, numbered *generation*."""
 
     def identity(self, generation: int) -> FileIdentity | None:
         """The device and inode of the generation's data file, or None if the file is missing."""

@@ -54,7 +54,7 @@ def checksum_of(data: bytes) -> bytes:
 
 
 class SnapshotFile:
-    """An open snapshot file, read with ``pread`` so that several transfers can share it."""
+    """An open snapshot file. On a server, several transfers can read it at the same time."""
 
     def __init__(self, path: Path) -> None:
         """Open the file and read its metadata. Use ``check_sum`` to verify the image. Raises
@@ -135,7 +135,7 @@ class SnapshotFile:
 
 
 def write_snapshot(path: Path, image: BinaryIO, metadata: TreeMetadata) -> None:
-    """Durably write a snapshot file from the stream ``image`` and its metadata. Raises OSError.
+    """Write a snapshot file from ``image`` and ``metadata``, and sync its content. Raises OSError.
 
     Each chunk is synced separately, so that a log commit on the same disk does not wait behind a
     sync of the whole file.
