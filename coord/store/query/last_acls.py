@@ -16,8 +16,8 @@ from coord.store.tables.journal_rows import Row, count_changes, search_pattern
 
 STEP_WORK: Final = 2 * MIB
 """The work after which ``TreeReader.find_last_acl`` yields to the event loop. Work is measured in
-bytes searched, plus DECODE_WEIGHT for each decoded change. Reading or decoding at least
-``history.DECODED_BYTES`` of changes at once counts as a full STEP_WORK."""
+bytes searched, plus DECODE_WEIGHT for each decoded change. ``LastAcls.search`` counts reading or
+decoding a large run of changes as a full STEP_WORK."""
 DECODE_WEIGHT: Final = 1 * KIB
 KEPT_ROWS_MAX: Final = 64
 KEPT_BYTES_MAX: Final = 64 * MIB
@@ -43,8 +43,8 @@ class LastAcls:
         """The ACLs found so far, by path. Use an ACL only after a search for its path has finished,
         because a piece that is not decoded yet may delete the path again."""
         self._pieces: dict[int, list[bytes]] = {}
-        """The pieces of the row's records, by record number. A record is added when a search needs
-        to decode some of it. A piece is replaced with b"" once it is decoded."""
+        """A row's changes are stored in one or more records. This maps a record's number to its
+        pieces, once a search needs any of them. A decoded piece is replaced with b""."""
         self._must_decode_all = row.kind == requests.MULTI and requests.CREATE in row.detail
         """Whether a search must decode every piece, even if its path is already in ``found``. A
         transaction that also creates znodes may delete a path twice, and the last delete counts."""

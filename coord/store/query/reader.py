@@ -275,8 +275,8 @@ class TreeReader:
         there are more.
 
         If ``enter(path)`` returns False, the descendants of that znode are skipped. A page ends
-        early if its records are unusually large or its ACLs are long. A page that long ACLs cut
-        short ends before ``enter`` is called for its last znode. The caller can thus decode that
+        early if its records are unusually large or its ACLs are long. If the ACLs end the page,
+        ``enter`` has not yet been called for its last znode. The caller can thus decode that
         znode's ACL with ``load_acl`` before it asks for the next page, which may be empty.
         """
         found: list[tuple[str, bytes]] = []
@@ -348,7 +348,7 @@ class TreeReader:
                 yield {**row, "acl": acls.unpack(row["acl"])}
 
     def last_revision(self, path: str) -> int:
-        """The revision of the znode's last recorded data change, ACL change or delete, or 0."""
+        """The revision of the znode's last create, set, set_acl or delete, or 0 if unknown."""
         return head_of(self._txn, self._tables, self._keys.key(path.encode()), self._find(path))
 
     def last_acl(self, path: str) -> tuple[Acl, ...] | None:
@@ -593,7 +593,7 @@ class TreeReader:
 def check_count(path: str, expected: int, found: int) -> None:
     """Raise CorruptionError if a complete listing disagrees with the parent's child count.
 
-    A damaged page can end a range scan early without any checksum failing.
+    A damaged LMDB page can end a range scan early without any checksum failing.
     """
     if found != expected:
         raise CorruptionError(
