@@ -47,7 +47,7 @@ class StoreOptions:
     """Most client writes are refused once the replicated data, excluding history, reaches this
     size."""
     map_bytes: int = MAP_BYTES
-    """The size of the tree's LMDB memory map, which limits the size of the tree. Opening the store
+    """The base size of the LMDB memory map that limits the size of the tree. Opening the store
     adds room for history, and derives the log's larger map size from this value."""
     redo_half_bytes: int = REDO_HALF_BYTES
     """Half the size of the redo file, which makes log writes durable. A multiple of 4 KiB."""

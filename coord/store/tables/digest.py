@@ -2,7 +2,7 @@
 
 The digest is the sum of ``mix64(crc)`` over those records, modulo 2⁶⁴, where ``crc`` is a record's
 own checksum. A sum is independent of order, so it can be updated incrementally: subtract the old
-record's term and add the new record's term.
+record's contribution and add the new one's.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _unpack_crc: Final = struct.Struct(">I").unpack_from
 
 
 def mix64(crc: int) -> int:
-    """Spread a 32-bit checksum over 64 bits. The caller reduces the result modulo 2⁶⁴.
+    """Spread a 32-bit checksum over 64 bits. The result is not yet reduced modulo 2⁶⁴.
 
     The function is not linear, so opposite changes to two checksums do not cancel as they would in
     a plain sum. It has only two operations, because it is on the hot path of writes.
