@@ -49,7 +49,7 @@ HIDDEN_MAX: Final = 4_096
 """A flush is due when the ``committed`` layer of a table in ``_SCANNED`` has deleted this many
 records of the layers below. Until the deletions are flushed, scans may have to skip the records."""
 _SCANNED: Final = ("nodes", "reap")
-"""The tables in which the same ranges are scanned again and again."""
+"""Tables whose deletions are flushed early, because the same ranges are scanned repeatedly."""
 PAGE_BYTES: Final = 4 * KIB
 EARLY_FLUSH_BYTES: Final = 2 * MIB
 """A flush is due when the buffered bytes reach this size plus PAGE_BYTES for each change. That
@@ -77,7 +77,7 @@ MERGED_RECORDS: Final = 2_048
 adds its records to a copy of the layer, in several steps. The copy then replaces the layer, so that
 readers never see half a commit."""
 LARGE_RECORD_BYTES: Final = 128 * KIB
-"""The minimum size of a record in ``BehindTable.large``."""
+"""A record of at least this size, including its key, has its checksum and length cached."""
 
 _CRC: Final = Struct(">I")
 _crc_of: Final = _CRC.unpack_from
@@ -265,7 +265,7 @@ class WriteBehind:
         self._flush: _Flush | None = None
         """Set from the start of a flush until it has succeeded."""
         self._steps: Steps[None] | None = None
-        """The current attempt at ``_flush``, if one is in progress."""
+        """The generator that performs the flush, or None if no attempt is in progress."""
         self._is_due = False
         self._is_requested = False
         self._has_failed = False
@@ -649,7 +649,7 @@ class LiveView:
         return self.env.engine_txn
 
     def layers(self, table: BehindTable) -> tuple[Overlay, ...]:
-        """The in-memory layers that this view reads on top of the engine, oldest first."""
+        """The in-memory layers of committed changes that this view reads, oldest first."""
         self.env.complete(table)
         return (table.flushing, table.committed)
 

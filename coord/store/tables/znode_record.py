@@ -1,7 +1,7 @@
 """Encodes znode records, laid out so that a reply's stat and data can be sliced from them.
 
 offset  bytes
-0       4      CRC-32 of the record's key, followed by the rest of the record
+0       4      CRC-32 computed over the record's key and the rest of the record
 4       68     Stat, encoded as in a reply
 72      8      ``changed``: revision of the last create, set or set_acl (mzxid after an import)
 80      1      flags: BLOB, TTL, CONTAINER, NULL, WIDE, WAITER
@@ -45,17 +45,17 @@ INITIAL: Final = struct.Struct(">4x8s8s8s8s12xQi4x8s8s")
 """``STAMPED`` for a new znode, with the revisions and times already packed: czxid, mzxid, ctime,
 mtime, owner, data length, pzxid, changed."""
 WRITTEN: Final = struct.Struct(">4x8s8x8s8xi16s4x12s8sBHH")
-"""The fields that a set reads from the old record: czxid, ctime, version, (cversion, aversion,
+"""Fields that a set reads from the old record: czxid, ctime, version, (cversion, aversion,
 owner), (child count, pzxid), changed, flags, ACL length, path length."""
 REWRITTEN: Final = struct.Struct(">4x8s8s8s8si16si12s8s")
-"""The fields that a set writes: czxid, mzxid, ctime, mtime, version, (cversion, aversion, owner),
+"""Fields that a set writes: czxid, mzxid, ctime, mtime, version, (cversion, aversion, owner),
 data length, (child count, pzxid), changed. Fields that are only copied stay packed."""
 CHILDREN: Final = struct.Struct(">iiQiiq")
 """The fields at CHILDREN_AT: cversion, aversion, owner, data length, child count, pzxid."""
 DELETABLE: Final = struct.Struct(">36xi8xQ4xi")
-"""The fields that a delete checks: version, ephemeral owner, child count."""
+"""Fields that a delete reads before its version check: version, ephemeral owner, child count."""
 REMOVED: Final = struct.Struct(">72x8sBHH")
-"""The fields that a delete reads after its checks: changed, flags, ACL length, path length."""
+"""Fields that a delete reads after its checks: changed, flags, ACL length, path length."""
 TTL_FIELDS: Final = struct.Struct(">QQ")
 _SHAPE: Final = struct.Struct(">BHH")
 _WIDE_LENGTHS: Final = struct.Struct(">II")
