@@ -31,7 +31,7 @@ ATTACHES_KEPT: Final = 8
 class SessionDetails(NamedTuple):
     """The rarely read fields of a session.
 
-    ``attaches`` holds its last eight connections as (revision, wall_ms, address), newest last.
+    ``attaches`` holds up to eight recent connections as (revision, wall_ms, address), newest last.
     """
 
     secret_hash: bytes
@@ -107,12 +107,12 @@ class SessionRow(NamedTuple):
 
     @property
     def address(self) -> str:
-        """The client's address when it last opened or resumed the session, or empty if unknown."""
+        """The client's address from the last logged open or attach, or empty if unknown."""
         return self.info.address
 
     @property
     def client(self) -> str:
-        """The client's name."""
+        """A descriptive label for the client."""
         return self.info.details.client
 
     @property

@@ -23,7 +23,7 @@ from coord.store.tables.state import load_state
 
 FIRST_HISTORY: Final = 1
 """The history id of a bootstrapped cluster, and of a joining server's empty tree. A restore or an
-import chooses a random one."""
+import chooses a random one, so that clients can detect that history was replaced."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class TreeMetadata:
     """Everything that identifies a state of the tree."""
 
     layout: int
-    """``FORMAT_VERSION`` of the tree environment."""
+    """The version of the tree's storage layout."""
     cluster_id: bytes
     history_id: int
     index: Index
