@@ -44,8 +44,8 @@ _QUIET_CHECKS_PER_EIGHTH: Final = 10
 """Each unit of ``delay_eighths`` makes a server wait this many more ``should_take`` calls before
 it counts as quiet. Otherwise all members would become quiet and take snapshots together."""
 _QUIET_TREE_DIVISOR: Final = 8
-"""A quiet server compares the log's growth with the tree's size divided by this. Replaying that
-much log takes about as much CPU time as taking a snapshot."""
+"""To decide whether a snapshot is due, a quiet server compares the log's growth with the tree's
+size divided by this. Replaying that much log takes about as much CPU time as taking a snapshot."""
 _CHECKSUM_BYTES: Final = 32
 
 OnTaken = Callable[[SnapshotMeta | BaseException], None]
@@ -57,10 +57,10 @@ class SnapshotPolicy:
     """When to take a snapshot, and how much of the log to keep."""
 
     log_bytes_min: int = SNAPSHOT_LOG_BYTES_MIN
-    """A snapshot is due when the log's growth exceeds both this and the tree's size (but see
-    ``delay_eighths``). On a quiet server, a fraction of the tree's size is enough."""
+    """A snapshot is due when the log's growth exceeds both this and the tree's size by the margin
+    that ``delay_eighths`` sets. On a quiet server, a fraction of the tree's size is enough."""
     log_entries_kept: int = LOG_ENTRIES_KEPT_MIN
-    """The number of newest entries kept for slow followers, as far as disk space allows."""
+    """How many of the newest entries to keep for slow followers, unless they are too large."""
     log_bytes_kept_max: int = LOG_BYTES_KEPT_MAX
     """Limits the total size of the entries that ``log_entries_kept`` retains."""
     log_behind_transfer_bytes_max: int = 4 << 30
@@ -71,8 +71,8 @@ class SnapshotPolicy:
 
 
 class SnapshotStore:
-    """Manages a server's verified snapshots. Other threads may use only ``verify_arrived`` and
-    ``recovery``."""
+    """Manages a server's verified snapshots. Only ``verify_arrived`` and ``recovery`` may be used
+    from the worker thread."""
 
     def __init__(
         self,
@@ -298,7 +298,7 @@ class SnapshotStore:
         self._log.set_snapshot(self.newest())
 
     def kept(self) -> tuple[SnapshotMeta, ...]:
-        """The verified snapshots whose index is at most the applied index, newest first."""
+        """The verified snapshots in use, newest first. None is ahead of the tree."""
         return self._kept
 
     def drop_damaged(self, meta: SnapshotMeta) -> None:
@@ -392,10 +392,10 @@ class SnapshotStore:
     # --- installing -----------------------------------------------------------------------------
 
     def install(self, meta: SnapshotMeta, on_done: OnInstalled) -> None:
-        """Replace the log and the tree with a completely received snapshot.
+        """Replace the tree with a completely received snapshot.
 
         1. Sync and verify the snapshot, and add it to the kept ones.
-        2. In one log transaction, restart the log after the snapshot (see ``RaftLog._install``) and
+        2. In one log transaction, discard the log unless it has the snapshot's last entry, and
            write a clean-shutdown marker that says "not clean" and names the next tree generation,
            but no file for it yet.
         3. Build that generation from the snapshot, record its file in the marker, and use it.

@@ -47,7 +47,7 @@ class Reserve(Protocol):
 
 
 class SpaceGuard:
-    """Answers ``writes_allowed`` cheaply, by measuring the disk only occasionally.
+    """Decides whether disk space and the storage quota allow client writes.
 
     The constructor takes functions that return current sizes:
 
@@ -94,8 +94,8 @@ class SpaceGuard:
         self.reason = ""
         """Why ``writes_allowed`` is False, or "" if it is True."""
         self.disk_is_short = False
-        """Whether there is too little space for the reserve or the next snapshot. The quota does
-        not affect this."""
+        """Whether ``writes_allowed`` is False for lack of disk space. The quota does not affect
+        this."""
         self.look()
 
     def writes_allowed(self) -> bool:
