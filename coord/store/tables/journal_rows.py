@@ -62,8 +62,8 @@ CHANGE_INLINE_BYTES_MAX: Final = 256 * 1_024
 """The largest change that a row may hold. If an entry has a larger one, all of the entry's changes
 are stored outside the row. At feature level 1, no change is that large."""
 ADDRESS_CHARS_MAX: Final = 63
-"""The most characters of a client address. Even at 4 bytes per character, its length fits the row's
-one-byte field."""
+"""A session's client address is cut to this many characters. Even at 4 bytes per character, the
+address's length then fits the row's one-byte field."""
 
 _PATTERN_BYTES_MAX: Final = 1_024
 _SPILL_KEY: Final = struct.Struct(">QQ")

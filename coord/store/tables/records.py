@@ -1,8 +1,8 @@
 """Access to records while a batch of entries is applied.
 
 Until the batch commits, records written here are in their table's ``fresh`` dictionary. Checksums
-are computed at the commit, so a record that changes often is checksummed only once per batch. Until
-then, a record starts with a placeholder, so that its fields have the same offsets as on disk.
+are filled in at the commit, so that a record need not be checksummed after each change. Until then,
+a record starts with a placeholder, so that its fields have the same offsets as on disk.
 """
 
 from __future__ import annotations

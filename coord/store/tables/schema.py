@@ -77,8 +77,8 @@ class Tables(NamedTuple):
 COPIED_BYTES_MAX: Final = 4_096
 """Below this size, copying a record is cheaper than making a view of it."""
 SEALED_BY_WRITER: Final = frozenset(("journal", "meta"))
-"""The code that writes to these tables computes each record's checksum itself. For the other
-tables, the tree's write buffer (``WriteBehind``) replaces NO_CRC with the checksum."""
+"""The tables for which the tree's write buffer (``WriteBehind``) does not fill in checksums. The
+code that writes to these tables computes each record's checksum itself."""
 DIGESTED: Final = tuple(name for name in Tables._fields if name != "meta")
 
 
@@ -99,7 +99,7 @@ def resealed(key: bytes, record: bytes) -> bytes:
 
 def unseal(table: str, key: bytes, record: bytes) -> bytes:
     """The body of a record. Raises CorruptionError if the checksum does not match."""
-    # A value can be as large as 16 MiB, so the checksum and the result share one copy of the body.
+    # A value can be as large as 16 MiB, so copy the body only once, then check and return the copy.
     body = record[CRC_BYTES:]
     if not record.startswith(_CRC.pack(crc32(body, crc32(key)))):
         verify(table, key, record)
