@@ -292,6 +292,25 @@ def test_close_frees_a_thread_that_waits(cluster: MemoryCluster) -> None:
         hold.release()
 
 
+def test_a_call_that_close_interrupts_may_have_had_an_effect(client: SyncClient) -> None:
+    """The error was definite, which told the program that repeating the write was safe."""
+    written = threading.Event()
+
+    async def work(inner: Client) -> None:
+        await inner.create("/a")
+        written.set()
+        await asyncio.Event().wait()
+
+    with ThreadPoolExecutor(1) as pool:
+        calling = pool.submit(client.call, work)
+        assert written.wait(10)
+        client.close()
+        with pytest.raises(MisuseError, match="during the call") as caught:
+            calling.result(10)
+
+    assert not caught.value.definite
+
+
 def test_failed_start_leaves_no_thread(cluster: MemoryCluster) -> None:
     """If no host answers, start raises and the background thread is gone."""
     cluster.down = {"n1", "n2", "n3"}

@@ -236,7 +236,9 @@ class Background:
             if self.submit(call.begin):
                 return call.result(self._receive(call.outcome))
         except asyncio.CancelledError:
-            raise MisuseError("the client was closed during the call") from None
+            error = MisuseError("the client was closed during the call")
+            error.definite = False  # The call may already have written something.
+            raise error from None
         except BaseException:
             self.submit(call.abandon)
             raise
