@@ -279,6 +279,18 @@ def test_a_listing_ends_at_a_bound_and_says_so() -> None:
     assert many.endswith(" left out)\n\n")
 
 
+def test_a_cut_listing_also_counts_what_was_never_collected() -> None:
+    """The collector's count was cut off with the other lines, and counted as one entry."""
+    path = "/" + "x" * MIB
+    watches = WatchInfo((Watching(1, path),), 500)
+
+    assert listings.wchc(watches) == "0x1\n(501 left out)\n\n"
+    assert listings.wchp(watches) == "(502 left out)\n\n"
+    assert listings.dump(SessionsInfo((), None, ((1, (path,)),), (), 500)).endswith(
+        "0x1:\n(503 left out)\n"
+    )
+
+
 def test_conf_names_settings_as_zookeeper_does() -> None:
     """The last line, the version of the membership, is not ended."""
     assert render.conf(SETTINGS, DirectoryInfo(70_000, 4_000)) == (

@@ -23,15 +23,16 @@ DEADLINE_STEP_MS: Final = 2_000
 """Deadlines are rounded up to a multiple of this, which groups the entries into a few sets."""
 
 
-def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX) -> str:
-    """Escape and join the lines. Those beyond ``bytes_max`` are replaced by their count."""
+def bounded(lines: Iterable[str], bytes_max: int = LISTING_BYTES_MAX, left_out: int = 0) -> str:
+    """Escape and join the lines. Those beyond ``bytes_max`` are replaced by their count, plus the
+    ``left_out`` entries that the caller has already omitted."""
     lines = list(lines)
     if sum(map(len, lines)) <= bytes_max and "".join(lines).replace("\t", "").isprintable():
-        whole = "\n".join([*lines, ""])  # Fast path: nothing needs escaping.
+        whole = "\n".join([*lines, *missing(left_out), ""])  # Fast path: nothing needs escaping.
         if len(whole.encode()) <= bytes_max:
             return whole
     kept: list[str] = []
-    room, left_out = bytes_max, 0
+    room = bytes_max
     for line in lines:
         shown = printable(line, keep="\t") if room >= 0 else ""
         room -= len(shown.encode()) + 1
@@ -68,7 +69,7 @@ def wchp(info: WatchInfo) -> str:
 
 
 def _grouped(pairs: Sequence[tuple[str, str]], left_out: int) -> str:
-    return bounded((*_groups(pairs), *missing(left_out))) + "\n"
+    return bounded(_groups(pairs), left_out=left_out) + "\n"
 
 
 def _groups(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
@@ -81,7 +82,7 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> Iterator[str]:
 
 
 def dump(info: SessionsInfo) -> str:
-    return bounded(_dump_lines(info))
+    return bounded(_dump_lines(info), left_out=info.left_out)
 
 
 def _dump_lines(info: SessionsInfo) -> Iterator[str]:
@@ -99,7 +100,6 @@ def _dump_lines(info: SessionsInfo) -> Iterator[str]:
         yield from (f"\t{path}" for path in paths)
     yield "Connections dump:"
     yield from _sets("Connections", info.connections)
-    yield from missing(info.left_out)
 
 
 def _sets(title: str, deadlines: Iterable[Deadline]) -> Iterator[str]:
