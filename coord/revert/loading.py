@@ -64,7 +64,7 @@ def source_in(export: Export, root: str, from_path: str | None, option: str) -> 
             yield
         for name in export.excluded:
             if is_inside(source, name):
-                raise NoNodeError(f"{wanted} was excluded from this export of {origin}")
+                raise NoNodeError(f"znode {wanted} was excluded from this export of {origin}")
             yield
     raise NoNodeError(
         f"the export of {origin} does not contain {wanted}. To load all of it at {root}, give"

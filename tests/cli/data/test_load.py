@@ -140,7 +140,9 @@ def test_a_mistyped_exclusion_protects_the_descendants_of_an_unchanged_znode(sit
 
 def test_loading_at_an_excluded_path_does_not_advise_loading_everything_there(site):
     text = text_of({"db": {}}, path="/", excluded=["app"])
-    assert "/app was excluded" in site.load(text, code=exits.NO_NODE).stderr
+    refusal = site.load(text, code=exits.NO_NODE).stderr
+    assert "/app was excluded" in refusal
+    assert "does not exist" not in refusal
 
 
 def test_the_printed_undo_logs_in_as_the_load_did(site):

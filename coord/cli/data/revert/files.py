@@ -49,8 +49,8 @@ def read_subtree(
     origin, saved = read(file, root, progress, recursive)
     if root not in saved.znodes:
         raise NoNodeError(
-            f"{file} does not contain {root}. If it was already deleted, use an older file or an"
-            " earlier --to. If it has another path in this file, give that with --from-path"
+            f"the file {file} does not contain {root}. If it was already deleted, use an older file"
+            " or an earlier --to. If it has another path in this file, give that with --from-path"
         )
     return origin, saved
 
