@@ -25,6 +25,8 @@ from coord.revert.acls import is_redacted
 from coord.revert.json_reader import JsonReader, quoted
 
 VERSION: Final = 1
+UPGRADE: Final = "upgrade coord"
+"""The end of the error message for a newer format version, by which callers recognize it."""
 FILE_MIB_MAX: Final = 64
 """The command line's default size limit for a readable export, which is held in memory."""
 TOP: Final = "."
@@ -186,7 +188,7 @@ def read(raw: bytes, znodes_max: int | None = None, *, is_secret: bool = False) 
         if key == _MARK:
             version = reader.integer(1, INT32_MAX)
             if version > VERSION:
-                raise reader.error(f"this export has format version {version}; upgrade coord")
+                raise reader.error(f"this export has format version {version}; {UPGRADE}")
         elif key == "path":
             path = _checked(reader, reader.string())
         elif key == "excluded":

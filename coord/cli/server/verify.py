@@ -23,6 +23,7 @@ from coord.cli.common.signals import terminating
 from coord.migrate.replay import read_file
 from coord.migrate.staging import staged
 from coord.model.errors import BadArgumentsError, CorruptionError, DirectoryInUseError, StorageError
+from coord.revert.readable import UPGRADE
 from coord.store.datadir.aside import holds_data, mention
 from coord.store.datadir.check_process import CheckProcessError
 from coord.store.datadir.examine import Examined, examine_backup, examine_directory
@@ -162,6 +163,8 @@ def _verify_readable(source: Path, *, as_json: bool) -> int:
         click.echo(output.styled(f"{source}: valid", output.GOOD))
         output.echo(f"  {'znodes':<12}{znodes:,}")
         output.echo("  → this is a readable export: load it with `coord load`")
+    if problem.endswith(UPGRADE):
+        return exits.DATA
     return exits.STORAGE if problem else exits.OK
 
 

@@ -151,3 +151,12 @@ def test_a_server_and_verify_exclude_each_other(tmp_path):
     assert "in use by process" in done.stderr
     with reading(tmp_path), pytest.raises(DirectoryInUseError, match="coord verify"):
         DirectoryLock(tmp_path)
+
+
+def test_a_newer_readable_export_is_not_reported_as_damaged(tmp_path):
+    (file := tmp_path / "export.json").write_text('{"coord_export": 2, "new": 1}')
+
+    done = verify(file)
+
+    assert done.exit_code == 65
+    assert "version 2; upgrade coord" in done.stdout
