@@ -315,6 +315,25 @@ def test_deleted_names_are_sorted_in_steps(log, view, monkeypatch):
     assert len(pauses) >= len(PATHS) // 50 - 1
 
 
+@pytest.mark.parametrize("deleted", [0, 6])
+def test_pages_of_a_past_revision_have_each_long_name_once(log, view, monkeypatch, deleted):
+    """Names over 480 bytes with a common start are not stored in the order of their text."""
+    monkeypatch.setattr(as_of, "NAMES_AT_ONCE", 4)
+    log.create("/long")
+    for number in range(12):
+        log.create(f"/long/{'x' * 500}{number}")
+    past, names = as_of.Past(log, log.reader.revision), log.reader.children("/long")[0]
+    for name in names[::2][:deleted]:
+        log.delete(f"/long/{name}")
+
+    listed, more = [], True
+    while more and len(listed) <= len(names):
+        page, _, more = to_end(view.children_then(past, "/long", listed[-1] if listed else "", 3))
+        listed += page
+
+    assert [it[500:] for it in listed] == [it[500:] for it in names]
+
+
 def test_a_page_of_the_log_has_a_limited_number_of_entries(monkeypatch):
     """The applied index tells the client that more follow."""
     monkeypatch.setattr(admin, "LOG_TAIL_ENTRIES_MAX", 3)

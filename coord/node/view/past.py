@@ -13,6 +13,7 @@ from coord.model.paths import name_of, parent_of
 from coord.model.steps import Steps
 from coord.model.znode import Stat, cversion_of
 from coord.store.query.history import node_before, summary_page
+from coord.store.tables.schema import listing_order
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -186,8 +187,8 @@ class Past:
     def children(
         self, checks: Checks, path: str, after: str, limit: int
     ) -> Steps[tuple[list[str], bytes, bool]]:
-        """A page of the child names that follow ``after`` in byte order, the znode's packed Stat,
-        and whether more names follow. Raises as ``read`` does."""
+        """A page of the child names that follow ``after`` in listing order, the znode's packed
+        Stat, and whether more names follow. Raises as ``read`` does."""
         _, stat = yield from self.read(checks, path)
         names: list[str] = []
         while True:
@@ -215,8 +216,10 @@ class Past:
             if at:
                 yield
             some = gone[at : at + SORTED_AT_ONCE]
-            names += [it for it in some if it > after and (last is None or it <= last)]
-            names = sorted(names)[:count]
+            low, high = listing_order(after), None if last is None else listing_order(last)
+            keyed = zip(map(listing_order, some), some, strict=True)
+            names += [it for key, it in keyed if key > low and (high is None or key <= high)]
+            names = sorted(names, key=listing_order)[:count]
             if len(names) == count:
                 last = names[-1]
         return names
