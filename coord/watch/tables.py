@@ -11,9 +11,9 @@ from itertools import chain
 from typing import Any, Final
 
 Owner = Hashable
-"""The connection that holds a watch. It is only compared and hashed."""
+"""The connection that holds a watch. This package only compares and hashes it."""
 Chunk = dict[str, None]
-"""Some of one owner's paths."""
+"""A bounded subset of the paths that one owner watches."""
 Holders = dict[Owner, Chunk]
 """Maps each owner that watches a path to the owner's chunk that contains the path."""
 

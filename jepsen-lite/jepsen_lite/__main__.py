@@ -1,4 +1,4 @@
-"""``python -m jepsen_lite``."""
+"""The entry point of ``python -m jepsen_lite``."""
 
 from __future__ import annotations
 

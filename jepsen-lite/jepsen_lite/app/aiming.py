@@ -190,7 +190,7 @@ async def write_late(held: Held, cluster: Cluster, reports: Reports, timeout_s: 
         tree.resume(writers)
         await reports.wait_until(is_over, OUTCOME_WITHIN_S)
         tree.pause()
-    # Wait for the session to expire, because a correct program may not notice the deletions sooner.
+    # A correct program may not notice that its ephemeral znodes are gone until its session expires.
     if deposed and not (
         reports.is_decided or await sessions.wait_ended(cluster, deposed, timeout_s)
     ):

@@ -62,7 +62,7 @@ class Copy:
 
     @property
     def has_connected(self) -> bool:
-        """Whether the copy has ever used its ``COORD_HOSTS``."""
+        """Whether any data has ever passed through the copy's proxies."""
         return any(path.crossed_bytes for path in self._network)
 
     @property
@@ -120,8 +120,8 @@ class Copy:
             await asyncio.sleep(POLL_S)
 
     def _observe_work(self, tree: ProcessTree) -> None:
-        """Record two events on the program's behalf. Either a process has died during its
-        exclusive work, or the work is still going on after another copy took over."""
+        """Record, on the program's behalf, when a process has died during its exclusive work or
+        is still working after another copy took over."""
         reports = self._reports
         reports.read()
         for work in reports.monitor.of_copy(self.name):
