@@ -24,7 +24,7 @@ from jepsen_lite.wording import client, contrasted, did, listed, shown
 STEPS_MAX: Final = 500_000
 """The step limit of one search. Reaching it takes a few seconds."""
 STATES_SHOWN: Final = 5
-"""The most states that a finding lists. Jepsen's register tests write five different values."""
+"""The most states that a finding lists: enough for the five values of Jepsen's register tests."""
 WRITES_SHOWN: Final = 4
 
 
@@ -57,11 +57,11 @@ class Search:
 
     @property
     def culprit(self) -> Op:
-        """The first operation to complete that no order explains."""
+        """The operation whose return the failed search could not get past."""
         return self._calls[self.stuck.at][0]
 
     def _number(self) -> None:
-        """Assign each operation its bit in the masks.
+        """Assign each operation a bit in the masks that record which operations are lifted.
 
         To save memory, the mask of answered operations drops its oldest bits once they are all set.
         An unanswered operation may never be lifted, which would prevent that, so those operations

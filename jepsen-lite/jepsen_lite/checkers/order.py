@@ -54,7 +54,7 @@ STAT: Final = (
     "dataLength", "numChildren", "pzxid",
 )  # fmt: skip
 Entry = tuple[int, int, bytes]
-"""Term, kind and payload."""
+"""A log entry's term, kind and payload."""
 
 
 def check(history: History) -> Judgement:
@@ -115,7 +115,7 @@ def _code(code: int) -> str:
 
 
 def _difference(got: Any, right: Any) -> tuple[str, str]:
-    """The first part in which two unequal replies differ."""
+    """Format two unequal replies to show how they differ."""
     if isinstance(got, list) and isinstance(right, list) and len(got) == len(right):
         at = next(at for at, part in enumerate(got) if part != right[at])
         if len(right) == len(STAT) and all(isinstance(field, int) for field in right):
@@ -183,11 +183,10 @@ def _agreed(judgement: Judgement, batches: list[LogBatch]) -> list[Entry] | None
 
 
 class _Replay:
-    """Walks through the log, comparing the answers that belong to each revision.
+    """Replays the log in a model, and compares the recorded replies with the model's.
 
-    ZooKeeper's protocol has no sequence numbers. With kazoo, a write is therefore matched to its
-    log entry by its arguments. For that to work, the only recorded writes are ``set`` requests with
-    unique values.
+    A kazoo write has no recorded sequence number, so it is matched to its log entry by its
+    arguments. Kazoo runs therefore record no writes except ``set`` requests with unique values.
     """
 
     def __init__(self, findings: _Findings, calls: list[Call], is_numbered: bool) -> None:
@@ -198,8 +197,9 @@ class _Replay:
         self._model = Model(check_acls=False)  # Calls do not record their credentials.
         self._sessions = {call.session for call in calls}
         self._asked: dict[tuple[int, int] | str, list[Call]] = {}
-        """The writes to find in the log, by (session, sequence number). With kazoo, the key is the
-        write's arguments. An abandoned write's number can be reused if that write had no effect."""
+        """The writes to find in the log, by (session, sequence number), or by arguments with kazoo.
+        Writes can share a key, because an abandoned write's number is reusable if it had no
+        effect."""
         self._reads: dict[int, list[Call]] = {}
         for call in calls:
             if call.kind not in WRITES:

@@ -35,7 +35,7 @@ SILENCE_NS: Final = 300_000_000
 
 @dataclass(slots=True)
 class _Session:
-    """What is known of one session. ``ended`` is the operation that shows its end, if any."""
+    """What is known of one session. ``ended`` is its successful close or expiry notice, if any."""
 
     opened: Op
     timeout_ns: int
