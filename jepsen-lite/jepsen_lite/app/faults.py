@@ -1,7 +1,7 @@
 """Faults on a copy of the user's program.
 
 The program's session timeout may be unknown, and a fault shorter than that timeout tests nothing.
-A fault on the leading copy therefore waits for another copy to take over.
+A fault on the leading copy therefore waits for a takeover.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from jepsen_lite.faults.catalogue import UnknownFaultError
 
 TARGETS: Final = ("leader", "any")
 STANDBY: Final = exclusive.STANDBY
-"""The fault that restarts standbys. It runs before partitions and pauses, because it must skip a
-copy that has not led since one of those faults."""
+"""The fault that restarts standbys. It runs first, because restarting a copy after a partition or
+pause could hide that the copy stopped campaigning."""
 STANDBY_SUMMARY: Final = "restart each copy of --app that is not at work (SIGTERM)"
 DEFAULT: Final = (STANDBY, "app-partition", "app-term", "app-kill", "app-pause", "kill:leader")
 FIRST_EFFECT_S: Final = 1.0
@@ -32,7 +32,7 @@ _STANDBY_EXIT_S: Final = 3.0
 """The time from SIGTERM to SIGKILL in the STANDBY fault. A standby has no work to finish, and many
 programs ignore SIGTERM while they wait for their lock."""
 _REACT_S: Final = 2.0
-"""Time for a copy to join the queue once it has connected, or to act on a change in the queue."""
+"""Time for a copy to join the lock's queue once it has connected, or to act on a change in it."""
 
 
 class Kind(NamedTuple):

@@ -20,7 +20,7 @@ _SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
 
 class Status(NamedTuple):
     """The /proc entry of a process or thread. ``state`` is as in ps(1), and ``started_s`` is
-    CLOCK_BOOTTIME."""
+    the start time on CLOCK_BOOTTIME."""
 
     state: str
     parent: int
@@ -170,7 +170,7 @@ class ProcessTree(_Descendants):
         _send(self._program, signal.SIGTERM)
 
     def _programs_of(self, pid: int) -> set[int]:
-        """Find the real programs below any wrapping shells, which may or may not exec a command."""
+        """Find the processes to signal, skipping wrapper shells that would not forward SIGTERM."""
         children = {each for each, status in self.known.items() if status.parent == pid}
         if not children or pid not in self.known or not _is_passive_shell(pid, self.known[pid]):
             return {pid}
@@ -197,7 +197,7 @@ class ProcessTree(_Descendants):
         super().pause()
 
     def resume(self, only: set[int] | None = None) -> None:
-        """Continue every process, or ``only`` these and their descendants."""
+        """Resume the pids in ``only`` and their descendants, or every process if none are given."""
         pids = self.pids()
         _send(self._family(only & pids) if only else pids, signal.SIGCONT)
 

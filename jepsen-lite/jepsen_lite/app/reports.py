@@ -49,12 +49,12 @@ class Reports:
 
     @property
     def is_decided(self) -> bool:
-        """Whether more testing could not change the verdict."""
+        """Whether the reports show a violation or can no longer be judged."""
         return self.is_broken or bool(self.monitor.judgement.found)
 
     @property
     def elapsed_s(self) -> float:
-        """The time from the first event to the latest, as the verdict shows it."""
+        """The time from the first recorded event to the latest."""
         return (self._latest_ns - self._first_ns) / NS_PER_S
 
     def read(self) -> None:

@@ -135,7 +135,7 @@ class AppRun(Run):
         self.traffic_since_s = time.monotonic()
         turns: list[str | None] = [*faults.select(settings.faults)]
         if self.schedule.unproven:
-            turns.append(None)  # All server faults together.
+            turns.append(None)  # None stands for all server faults together.
         for done, text in enumerate(itertools.cycle(turns)):
             is_late = time.monotonic() > self.traffic_since_s + settings.time_s
             if done >= len(turns) and (is_late or self._has_missed_takeover):
@@ -187,7 +187,7 @@ class AppRun(Run):
             self._has_missed_takeover = True
         elif aiming.needs_second_try(reports) and not is_second_try:
             await reports.sleep(self.settings.rests_s)
-            if aiming.needs_second_try(reports):  # The outcome may have been reported meanwhile.
+            if aiming.needs_second_try(reports):  # The stale write may have an outcome by now.
                 return await self._inject(text, cluster, copies, reports, rng)
         return not (reports.is_decided or reports.monitor.idle)
 
@@ -249,7 +249,7 @@ class AppRun(Run):
         self._enter("healing")
         cluster.network.clear()
         await self._heal(cluster)
-        if self.seen.found:  # The program cannot be expected to work without a cluster.
+        if self.seen.found:  # Do not blame the program if the cluster itself has failed.
             return
         await reports.sleep(self.settings.rests_s)
         reports.mark(HARNESS, "healed")
