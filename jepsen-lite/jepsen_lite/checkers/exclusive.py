@@ -17,7 +17,7 @@ from jepsen_lite.wording import client, shown
 STANDBY: Final = "app-standby"
 WAIT_LONGER: Final = "if the program works less often than that, raise --app-timeout"
 _AFTERMATH_NS: Final = 3 * NS_PER_S
-"""How long after a server fault ends a copy may still react to it."""
+"""How long a copy may still react to a server fault that has ended."""
 
 
 def check(history: History) -> Judgement:

@@ -63,8 +63,8 @@ class Work:
     """When a write last failed or was refused. It is reset to NEVER when a write succeeds, or fails
     without a reported ``attempt``."""
     successors: list[Work] = field(default_factory=list)
-    """Work that other copies began on the same name during this work, as long as the overlap may
-    still turn out to be a violation."""
+    """Work that other copies began on the same name during this work, and that is still being
+    checked for an overlap."""
 
     def is_shown_by(self, op: Op) -> bool:
         """Whether ``op`` shows that the copy was working until then."""
@@ -123,7 +123,7 @@ class Monitor:
         self, copies: set[object] | None = None, since_ns: int = NEVER, until_ns: int = FOREVER
     ) -> tuple[float, str]:
         """Return the longest total time, in seconds, that one process stalled in the interval, and
-        a clause that describes it. jepsen-lite and ``copies`` (None means all) are compared."""
+        a clause that describes it. Consider only jepsen-lite and ``copies`` (None means all)."""
         totals: dict[object, float] = {HARNESS: 0.0}
         for op in self._stalls:
             is_relevant = copies is None or op.process in {*copies, HARNESS}
@@ -265,5 +265,5 @@ class Monitor:
 
 
 def _is_about(op: Op, work: Work) -> bool:
-    """Whether report ``op`` is about ``work``. A different token means earlier work."""
+    """Whether report ``op`` is about ``work``. A different token means other work."""
     return op.f == "leftover" or work.begin.value is None or op.value in (None, work.begin.value)

@@ -59,7 +59,8 @@ def _check_conflicts(
     proofs: dict[int, _Proof],
     permits: int,
 ) -> None:
-    # Of the holds with smaller tokens, each heap keeps the ``permits`` with the latest proofs.
+    # Holds are visited in token order. Each heap keeps the latest proofs of the holds visited so
+    # far, up to ``permits`` of them.
     everybody: list[_Proof] = []
     writers: list[_Proof] = []
     for token, grant in sorted({op.result: op for op in grants}.items()):
