@@ -43,8 +43,8 @@ class _List:
         self.issuer = chains.canonical(crl.issuer)
         self.serials = revocation.serials_in([crl])
         self._is_signed_by = functools.cache(lambda ca: revocation.has_signed(ca, crl))
-        """Whether a CA signed the list. Cached, because checking a long list's signature would hold
-        up every handshake."""
+        """Returns whether the given CA signed the list. Cached, because checking a long list's
+        signature would hold up every handshake."""
         self.signer = self._signer_among([*trusted, *former])
         is_trusted = self.signer is not None and self.signer in trusted
         self.has_other_key = not is_trusted and bool(revocation.cas_named_in(crl, trusted))
@@ -61,7 +61,7 @@ class _List:
         self.is_void = is_foreign or (
             self.is_retired and is_root and not revocation.is_above(crl, trusted)
         )
-        """Whether the list's CA is almost certainly untrusted, so the list has no effect now."""
+        """Whether the list's CA is almost certainly untrusted. ``find`` still checks the list."""
 
     def could_mean(self, certificate: x509.Certificate, chain: Sequence[x509.Certificate]) -> bool:
         """Whether an entry with the certificate's issuer and serial number revokes this
@@ -121,7 +121,7 @@ class Revoked:
         missing = _serials(each for each in kept if not each.is_retired) - listed
         self.count = len(listed) + len(missing)
         self.digest = _digest(listed | missing)
-        """A hash of the entries in ``count``, however they are arranged in lists and files."""
+        """A hash of the counted entries, independent of their arrangement in lists and files."""
         self.missing = len(missing)
         """The number of entries that are in force but missing from the installed lists. Lists whose
         CA appears to be untrusted are not counted."""

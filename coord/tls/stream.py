@@ -1,7 +1,7 @@
 """Runs TLS over an asyncio transport.
 
 asyncio's own TLS transport cannot be used: it drops the alert that tells the other end why a
-handshake failed, cannot delay a handshake or start from bytes that were already read, and
+handshake failed, cannot defer a handshake's steps or start from bytes that were already read, and
 allocates 256 KiB for each connection.
 """
 
@@ -27,7 +27,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
     """The protocol of a TCP transport, and the transport of an application's protocol.
 
     Subclasses decide when to call ``shake_hands``. After the handshake, ``attach`` must be called.
-    Ciphertext is not buffered here, so the TCP transport's flow control applies unchanged.
+    Writes are not buffered here, so the TCP transport's flow control applies unchanged.
     """
 
     def __init__(self, other: str) -> None:
@@ -228,7 +228,7 @@ class TlsStream(asyncio.Protocol, asyncio.Transport):
             self.raw.resume_reading()
 
     def _close_unless_paused(self) -> None:
-        if not self._is_paused:  # A paused application still holds unhandled input.
+        if not self._is_paused:  # A paused application may hold unhandled input.
             self.eof_received()
             self.close()
 

@@ -41,7 +41,7 @@ class Trust:
         """The display name of each CA that ``root_of`` can return."""
         self.count = len(distinct)
         self.digest = _digest(keys.values())
-        """A hash of the trusted CAs, independent of their order and formatting."""
+        """A hash of the highest trusted CAs, independent of their order and formatting."""
         self.coord_digest = _digest(key for ca, key in keys.items() if is_coord_ca(ca.subject))
         """Like ``digest``, for the CAs of ``coord certs`` only."""
 
