@@ -23,7 +23,7 @@ from jepsen_lite.workloads import WORKLOADS
 
 NODES_MAX: Final = 9
 OBSERVERS_MAX: Final = 4
-"""Limited because the links between all servers must fit into one block of ports."""
+"""This limit keeps all servers and their proxies within one reserved block of ports."""
 COPIES_MAX: Final = 20
 RUNS_AT_ONCE_MAX: Final = ports.COUNT // ports.BLOCK
 USUAL: Final = Settings("")

@@ -61,7 +61,7 @@ class Shutdown:
         if now_ns() > max(since_ns, self._reported_ns) + SILENT_OVERLAP_NS:
             self._reported_ns = now_ns()
             own = works[begin.key].begin
-            # Ignore processes older than the work, which may be helpers with no exclusive work.
+            # Ignore processes older than the work. They may be helpers with no exclusive work.
             age_s = (now_ns() - self._reports.begun_after_ns[own.process, own.key]) / NS_PER_S
             oldest_s = time.clock_gettime(_CLOCK_BOOTTIME) - age_s - _TICK_S
             if children := [pid for pid, it in leftovers.items() if it.started_s >= oldest_s]:

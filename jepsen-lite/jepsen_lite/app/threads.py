@@ -18,7 +18,7 @@ from jepsen_lite.app.processes import threads_of
 
 _PTRACE_SEIZE: Final = 0x4206
 _WAIT_FOR_THREADS: Final = 0x40000000
-"""``__WALL`` in wait(2)."""
+"""The ``__WALL`` flag, which lets wait(2) see threads too."""
 
 
 @contextlib.contextmanager

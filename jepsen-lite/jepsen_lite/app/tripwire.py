@@ -2,7 +2,7 @@
 
 Reading a report and then sending SIGSTOP would nearly always come too late for the write that
 follows it. But Linux can signal a change in a directory (``F_NOTIFY`` in fcntl(2)), with any signal
-and to any thread, and it does so before the ``write`` that made the change returns. A thread that
+and to any thread, and it does so before the ``write`` that made the change returns. A writer that
 gets SIGSTOP in this way runs no further instruction, whatever language its program is written in.
 """
 
@@ -30,7 +30,7 @@ class Tripwire:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._descriptors: dict[tuple[int, int], int] = {}
-        """The directory's descriptors, by the kind and id of the signal's receiver."""
+        """For each thread or process group to stop, the descriptor that watches the directory."""
 
     def covers(self, processes: Mapping[int, Status]) -> bool:
         """Whether every thread of these processes is certain to be stopped by its own report."""

@@ -2,8 +2,8 @@
 
 A read of a list shows the order of all earlier appends. That gives a dependency graph of
 transactions, with the edges *ww* (appended earlier), *wr* (read what was appended), *rw* (read
-before it was appended) and *rt* (completed before the other began). If the reads pass the other
-checks, the history is strictly serializable exactly if the graph has no cycle.
+before it was appended) and *rt* (completed before the other began). If no append is repeated and
+the reads pass the other checks, the history is strictly serializable exactly if there is no cycle.
 
 Cycles are named after Adya's phenomena. ``G0`` has only ww edges, and ``G1c`` has wr edges too.
 ``G-single`` has one rw edge, and ``G2`` has several. The suffix ``-realtime`` means that the cycle
@@ -32,7 +32,8 @@ RT: Final = 3
 
 @dataclass(slots=True)
 class _List:
-    """The reads and appends of one key. ``longest``, the longest list read, orders the appends."""
+    """The reads and appends of one key. ``longest`` is the longest list read, without the
+    reader's own appends."""
 
     longest: list[Hashable] = field(default_factory=list)
     longest_by: Op | None = None
@@ -187,7 +188,7 @@ def _check_whole(judgement: Judgement, key: Hashable, key_list: _List) -> None:
 
 
 def _happened(lists: dict[Hashable, _List], txns: list[Op]) -> list[Op]:
-    """The transactions that succeeded, and the unanswered ones whose appends were read."""
+    """The transactions that succeeded, and those of unknown outcome whose appends were read."""
     seen = {
         key_list.writers[element].id
         for key_list in lists.values()
@@ -208,7 +209,7 @@ def _draw(graph: Graph, key_list: _List) -> None:
                 graph.add(order[length - 1], reader.id, WR)
             if length < len(order):
                 graph.add(reader.id, order[length], RW)
-    # Appends that happened but were never read come after everything that was read.
+    # Appends that happened but are not in the longest list come after it.
     there = graph.members
     unseen = [
         writer.id
@@ -220,8 +221,8 @@ def _draw(graph: Graph, key_list: _List) -> None:
 
 
 def _draw_unseen(graph: Graph, key_list: _List, order: list[int], unseen: list[int]) -> None:
-    """Add edges to the ``unseen`` transactions, whose appends were never read. The edges come from
-    the writer of the last element of the longest list, and from the readers of that whole list."""
+    """Add edges to the ``unseen`` transactions, whose appends the longest list lacks. The
+    edges come from the writer of its last element and from the readers of that whole list."""
     writers = dict.fromkeys(unseen)
     readers = [reader.id for reader in key_list.readers.get(len(order), ())]
     for sources, kind in ((readers, RW), (order[-1:], WW)):
