@@ -56,7 +56,8 @@ def has_issued(ca: x509.Certificate, child: x509.Certificate) -> bool:
 
 
 def may_have_subordinates(ca: x509.Certificate) -> bool:
-    """Whether ``ca`` may issue intermediate CAs. The CAs of ``coord certs`` may not."""
+    """False if a path length of 0 forbids intermediate CAs below ``ca``, as in the CAs that
+    ``coord certs`` creates."""
     try:
         return ca.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length != 0
     except (x509.ExtensionNotFound, *MALFORMED):

@@ -38,7 +38,7 @@ class Credential(NamedTuple):
 
     critical_ms: float
     due_ms: float
-    """The Unix time after which it needs renewal."""
+    """The Unix time after which renewal is due."""
     expires_ms: int
     lifetime_ms: float
     name: str

@@ -8,8 +8,8 @@ from typing import Final
 HANDSHAKE_RECORD: Final = b"\x16"
 """The first byte of every TLS connection, and of none of coord's plaintext protocols."""
 TLS_REQUIRED: Final = b"\x15\x03\x03\x00\x02\x02\x46"
-"""A fatal protocol_version alert. A client or peer port that requires TLS sends it in reply to
-binary plaintext."""
+"""A fatal protocol_version alert. If the client port or peer port requires TLS, this is its reply
+to an unencrypted binary protocol."""
 CERTIFICATE_REVOKED: Final = b"\x15\x03\x03\x00\x02\x02\x2c"
 """A certificate_revoked alert. OpenSSL cannot send one after the handshake, so the server sends it
 in plaintext after close_notify. Clients that do not look for it there ignore it (RFC 8446, section

@@ -69,7 +69,7 @@ def is_above(crl: RevocationList, cas: Sequence[x509.Certificate]) -> bool:
 
 
 def is_foreign(crl: RevocationList, cas: Sequence[x509.Certificate]) -> bool:
-    """Whether the list is certainly irrelevant to a server that trusts ``cas``.
+    """Whether the list is assumed to be irrelevant to a server that trusts ``cas``.
 
     A list from an unknown issuer can still be relevant. The issuer may be an intermediate CA that
     only clients send, or may publish an indirect list for other CAs. An empty ``cas`` stands for
@@ -85,8 +85,8 @@ def signer_of(crl: RevocationList, cas: Iterable[x509.Certificate]) -> x509.Cert
 
 
 def has_signed(ca: x509.Certificate, crl: RevocationList) -> bool:
-    """Whether the list bears the CA's signature. The check reads the whole list. If the signature
-    cannot be checked, compare only names and key identifiers."""
+    """Whether the CA signed the list. This is slow for long lists. If the signature cannot be
+    checked, only names and key identifiers are compared."""
     with contextlib.suppress(TypeError, UnsupportedAlgorithm):
         if not isinstance(crl.signature_hash_algorithm, hashes.SHA1 | hashes.MD5):
             return crl.is_signature_valid(cast("Any", ca.public_key()))
@@ -98,9 +98,9 @@ def has_signed(ca: x509.Certificate, crl: RevocationList) -> bool:
 def parse_lists(data: bytes, path: Path, cas: Sequence[x509.Certificate]) -> list[RevocationList]:
     """The lists in a PEM or DER file, at least one. Raises ConfigError.
 
-    If a list's issuer name and key identifier match one of ``cas``, that CA must have signed it.
-    Other lists are not checked: their CA may have changed its key, or may appear only in the chains
-    that clients send.
+    If a list's issuer name and key identifier match one of ``cas``, a signature found to be wrong
+    is an error. Other lists are not checked: their CA may have changed its key, or may appear only
+    in clients' chains.
     """
     try:
         found = _split(data, path)
