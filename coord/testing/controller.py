@@ -121,7 +121,7 @@ class Controller:
                 return None
             if len(leaders) == 1 and leaders[0] in quorum and leaders[0].driver.accepts_proposals:
                 leader = leaders[0]
-                # Keep the first target: followers might never catch up with one that moves.
+                # Keep the first commit index seen: followers might never reach a moving target.
                 target = target or leader.raft.commit
                 if all(
                     node.raft.leader == leader.id and node.store.machine.applied_index >= target

@@ -77,8 +77,8 @@ class FailureLog:
 class Acceptor:
     """Puts TLS in front of a listener's protocol factory.
 
-    ``contexts`` returns the contexts for a new connection. ``identify`` turns a ``verified_chain``
-    into entries for ``get_extra_info``, or raises HandshakeError. With ``allow_plaintext``,
+    ``contexts`` returns a new connection's contexts. ``identify`` turns a verified certificate
+    chain into entries for ``get_extra_info``, or raises HandshakeError. With ``allow_plaintext``,
     connections without TLS reach the protocol directly. ``revoked_reply`` builds the reply to a
     client whose certificate is revoked, from the client's first bytes and the error message. If the
     reply is empty, the client gets the TLS alert CERTIFICATE_REVOKED instead.
@@ -181,7 +181,7 @@ class _Accepted(TlsStream):
         self._has_failed = False
         self._is_half_closed = False
         self._hello: bytearray | None = bytearray()
-        """The bytes received so far, or None once the server has answered."""
+        """A copy of the client's TLS hello, for a retry. None once the server has answered it."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
