@@ -60,7 +60,7 @@ class _Dial:
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._dial = TcpDialer(tls)
         self._links: WeakSet[Link] = WeakSet()
-        """A client may have several connections, for example while it changes servers."""
+        """The connections to drop. There may be several, as when the client changes servers."""
         self._is_over = False
 
     async def __call__(self, host: Host, link: Link) -> None:
@@ -113,7 +113,7 @@ class NativeStore(Store):
         return self.client.session_id
 
     def _replied(self) -> str:
-        # Use the connector's host, because the dialer also connects to other servers to query them.
+        # The last host dialed may not be the one that replied: the client also queries others.
         return self.note_reply(str(self.client._connector.host))
 
     async def open(self) -> None:

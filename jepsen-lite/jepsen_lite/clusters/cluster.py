@@ -107,7 +107,7 @@ class Cluster(ABC):
     open_store: OpenStore | None = None
     """Opens an additional client with the run's settings. The run sets it."""
     wait_for_log: Callable[[], Awaitable[None]] | None = None
-    """The function that ``throttle`` calls to wait. None if the run does not copy the Raft log."""
+    """Waits for the run's copy of the Raft log to catch up. None if the run makes no copy."""
 
     async def throttle(self) -> None:
         """Wait if needed, so that the harness can copy the Raft log before it is compacted."""

@@ -20,7 +20,7 @@ WITHIN_S: Final = 120.0
 
 
 class Engine:
-    """Runs Docker commands for one Compose file. Only one run can use the project at a time."""
+    """Runs Docker commands for the Compose project, which only one run can use at a time."""
 
     def __init__(self, file: Path) -> None:
         self.file = file
@@ -77,7 +77,7 @@ class Engine:
 
 
 class Container(ServerProcess):
-    """One service's container, as a process."""
+    """Controls one service's container as if it were a server process."""
 
     def __init__(self, engine: Engine, service: str, log_file: Path) -> None:
         super().__init__(log_file)

@@ -30,7 +30,7 @@ class CoordCluster(Cluster):
 
     clients = ("native", "kazoo")
     is_starting = False
-    """While a local cluster is starting, ``wait_healthy`` fails as soon as a server crashes."""
+    """Whether a local cluster is starting. If so, a server crash makes ``wait_healthy`` fail."""
 
     async def status(self) -> list[dict[str, Any] | None]:
         """Each node's status, or None on an error or timeout."""
