@@ -39,7 +39,7 @@ from jepsen_lite.verdict import Judgement, Verdict, merged
 from jepsen_lite.workloads import WORKLOADS, Workload
 
 QUIET_S: Final = 1.0
-"""The minimum time that the clients run before the first fault and after the last."""
+"""The minimum time that a workload's clients run before the first fault and after the last."""
 HEALED_WITHIN_S: Final = 60.0
 STRETCH_MAX: Final = 6
 """``--ok`` stops extending a run once it has lasted this multiple of ``--time``."""

@@ -84,7 +84,7 @@ class Tree:
         self.owned: dict[int, dict[str, None]] = {}
         """Open session → paths of its ephemerals, in the order of their creation."""
         self.changes: list[ModelChange] = []
-        """The latest entry's changes. This class records none for ``amend`` or ``_set_acl``."""
+        """The latest entry's changes. This class omits ACL changes and quota accounting."""
         self.hidden_at: dict[str, int] = {}
         """Path → the latest log index at which the znode changed and its ACL denied anonymous
         reads. Empty without ``check_acls``."""
@@ -343,8 +343,8 @@ class Tree:
     def read(
         self, kind: str, path: str, *page: Any, who: Identities = ()
     ) -> tuple[int, tuple[Any, ...]]:
-        """Read the current state and return (code, body). ``page`` is a listing's (after,
-        limit)."""
+        """Read the current state and return (code, body). To list children in pages, pass
+        (name to start after, maximum count) as ``page``."""
         node = self.nodes.get(path)
         if kind == "sync":
             return OK, (path,)

@@ -62,7 +62,7 @@ def _document(title: str, body: str, data: dict[str, Any]) -> str:
     here = files(__package__)
     style = (here / "report.css").read_text("utf-8")
     script = (here / "timeline.js").read_text("utf-8")
-    # Escape "<", or a value in the history could close the script element.
+    # Escape "<" so that a value in the history cannot close the script element.
     drawn = json.dumps(data, separators=(",", ":")).replace("<", "\\u003c")
     policy = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'"
     return (

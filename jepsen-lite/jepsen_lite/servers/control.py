@@ -25,7 +25,7 @@ class ClockControl:
         path.unlink(missing_ok=True)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._socket.bind(str(path))
-        # Requests pile up while the process is paused, and the last one may end a fault.
+        # Use a large backlog, so that a paused process does not miss the request that ends a fault.
         self._socket.listen(socket.SOMAXCONN)
         threading.Thread(target=self._serve, name="clock-control", daemon=True).start()
 
