@@ -25,7 +25,7 @@ _MODEL_OF: Final = {"get": "kv", "put": "kv", "append": "kv"}
 
 
 class _Event(NamedTuple):
-    """An invocation or a completion. ``type``: invoke, ok, fail or info."""
+    """An invocation or a completion. A valid ``type`` is invoke, ok, fail or info."""
 
     line: int
     process: int | str
@@ -152,7 +152,7 @@ def _problem(op: Op | None, event: _Event) -> str:
 
 
 def _value(event: _Event) -> Json:
-    """The event's value. In a transaction, each step's name loses its colon."""
+    """The event's value. In a transaction, a step like ``[:r 1 nil]`` is named "r", not ":r"."""
     if event.f == "txn" and isinstance(event.value, list):
         return [[edn.name(s[0]), *s[1:]] if s and isinstance(s, list) else s for s in event.value]
     return event.value

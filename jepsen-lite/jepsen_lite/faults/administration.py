@@ -144,8 +144,8 @@ async def has_rejoined(cluster: Cluster, node: Any, lost: str) -> bool:
 
 
 async def _entry_of(cluster: Cluster, node: Any) -> dict[str, Any] | None:
-    """This node's entry in another node's member list. None if it is not listed, a membership
-    change is in progress, or no node answers."""
+    """The entry for ``node`` in another node's member list. None if it is not listed, the cluster
+    is in joint consensus, or no other node answers."""
     for other in cluster.nodes:
         if other is node:
             continue
