@@ -12,7 +12,8 @@ from coord_client.files import read_text
 
 
 def read_credentials(file: str, user: str) -> tuple[Credential, ...]:
-    """Combine ``COORD_AUTH``, ``file`` and a password prompt for ``user``. Raises ConfigError."""
+    """Collect credentials from ``COORD_AUTH``, ``file`` and a password prompt for ``user``. Raises
+    ConfigError."""
     found = list(parse_credentials(variable_text(os.environ, "COORD_AUTH"), "COORD_AUTH"))
     if file:
         found += parse_credentials(read_text(Path(file), bytes_max=FILE_BYTES_MAX), file)

@@ -71,7 +71,7 @@ class Ledger:
         self._path = path
 
     def rows(self, base: Settings | None = None) -> list[dict[str, Any]]:
-        """The rows, oldest first. If ``base`` is given, omit the runs that do not match it."""
+        """The rows, oldest first. If ``base`` is given, omit the runs with other options."""
         if not self._path.exists():
             return []
         rows = []
@@ -100,8 +100,8 @@ def cell_of(row: dict[str, Any]) -> Cell:
 
 
 def _has_options(row: dict[str, Any], base: Settings) -> bool:
-    """Whether the row's command line matches ``base``. A longer duration also matches, because
-    ``--again`` doubles it on each retry."""
+    """Whether the row's run used the options in ``base``, apart from those that its cell sets. A
+    longer duration also matches, because ``--again`` doubles it on each retry."""
     time_s = max(base.time_s, row.get("time_s", 0))
     return row.get("command") == settings_of(cell_of(row), replace(base, time_s=time_s)).command()
 

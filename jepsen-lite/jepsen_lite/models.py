@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from jepsen_lite.history import Json, Op
 
 IMPOSSIBLE: Final = object()
-"""Returned instead of a state if the step's result is not possible in the current one."""
+"""Returned instead of the next state if a step is impossible in the current state."""
 
 
 class Step(NamedTuple):
@@ -57,7 +57,7 @@ class Model(NamedTuple):
     is assumed to have taken effect. If it cannot take effect in ``state``, ``step`` returns
     IMPOSSIBLE or the unchanged state.
 
-    ``fs`` names the operations that ``steps`` selects, and ``reads`` names the read-only ones.
+    ``fs`` names the operations to select from a history, and ``reads`` names the read-only ones.
     """
 
     name: str

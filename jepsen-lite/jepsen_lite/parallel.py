@@ -42,8 +42,8 @@ class _Job(Generic[T]):
         theirs.close()
 
     def news(self) -> Row | str | None:
-        """Receive one message. Returns the row, an error text if the child died, or None for a
-        progress line. Raises the exception that the work raised."""
+        """Receive one message. Returns the work's result, an error text if the child died, or None
+        for a progress line. Raises the exception that the work raised."""
         try:
             said = self.connection.recv()
         except EOFError:
@@ -70,7 +70,7 @@ class _Job(Generic[T]):
 
 def _live(work: Work[T], item: T, parent: Connection, parent_id: int) -> None:
     """In the child, do the work and send its progress and result to the parent."""
-    # Ctrl-C reaches every process. Ignore it, because the parent stops its children with SIGTERM.
+    # Ctrl-C also reaches the children. Ignore it, because the parent stops them with SIGTERM.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
