@@ -1,4 +1,4 @@
-"""A local etcd cluster, from Debian's package."""
+"""A local etcd cluster that runs the installed ``etcd`` program."""
 
 from __future__ import annotations
 

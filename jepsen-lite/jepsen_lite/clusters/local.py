@@ -1,4 +1,4 @@
-"""A local coord cluster with a process for each node and a proxy on every link."""
+"""A local coord cluster with a process for each node, and proxies that inject network faults."""
 
 from __future__ import annotations
 
@@ -141,7 +141,7 @@ class LocalCluster(CoordCluster):
         return LocalNode(number, self.work_dir / f"n{number}", peer, client)
 
     def connect(self, node: LocalNode) -> Mapping[int, str]:
-        """Set ``node.address``, and return the proxy address that the node dials for each peer."""
+        """Set ``node.address``, and return, by peer id, any proxy addresses that the node dials."""
         node.address = f"{ports.HOST}:{self._proxy(CLIENTS, node.name, node.client)}"
         return {
             other.id: f"{ports.HOST}:{self._proxy(node.name, other.name, other.peer)}"

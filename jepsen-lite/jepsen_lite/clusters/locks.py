@@ -1,4 +1,4 @@
-"""File locks in the temporary directory that runs share, even across users."""
+"""File locks in the temporary directory. They exclude other runs, even those of other users."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ class LogFollower:
         self._caught_up = asyncio.Event()
 
     async def run(self) -> None:
-        """Follow until cancelled. Each server has its own reader, so a dead one delays nothing."""
+        """Copy until cancelled. Servers are read concurrently, so a dead one blocks no other."""
         async with asyncio.TaskGroup() as group:
             for node in self._nodes:
                 group.create_task(self._follow(node))

@@ -66,14 +66,14 @@ class Path:
     crossed_bytes: int = 0
     crossed_frames: int = 0
     held_frames: int = 0
-    """The number of frames or chunks that a proxy queued. With iptables, the packets dropped."""
+    """How many times a proxy queued data, or how many packets iptables dropped."""
     dropped: int = 0
     duplicated: int = 0
     reordered: int = 0
     waited: int = 0
     """The number of connections that a proxy accepted while either direction was cut."""
     connections: int = 0
-    """The number of open proxied connections."""
+    """The number of proxied connections that have reached their target and are still open."""
     listeners: list[Callable[[], None]] = field(default_factory=list)
     """The callbacks of open connections, called whenever the conditions change."""
 
