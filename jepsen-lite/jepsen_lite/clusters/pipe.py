@@ -60,7 +60,7 @@ class Late:
         """Open pipes over the path, oldest first."""
 
     def add(self, frame: bytes, delay_s: float) -> bool:
-        """Deliver ``frame`` in ``delay_s``; False if too many are waiting."""
+        """Deliver ``frame`` after ``delay_s``, or return False if too many frames are waiting."""
         if len(self._timers) >= LATE_FRAMES_MAX:
             return False
         loop = asyncio.get_running_loop()
@@ -216,7 +216,7 @@ class Pipe:
             sink.write(data)
         else:
             self._is_ended = True
-            with contextlib.suppress(OSError):  # The peer has reset the connection.
+            with contextlib.suppress(OSError):  # This fails if the peer has already reset.
                 sink.write_eof()
             self._on_ended()
 

@@ -1,4 +1,4 @@
-"""Finds free loopback ports that no other run has reserved."""
+"""Finds free loopback ports, and uses file locks to avoid clashes between runs."""
 
 from __future__ import annotations
 

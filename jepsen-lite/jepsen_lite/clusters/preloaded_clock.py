@@ -40,8 +40,8 @@ class PreloadedClock:
         self.environment = {
             "LD_PRELOAD": str(preloaded),
             "FAKETIME_TIMESTAMP_FILE": str(file),
-            # The offset for a new rate fits only the moment of the change. If the file were read
-            # later, the clock would jump, and backward if the rate is lower.
+            # Disable caching of the file. An offset is computed for the moment of a rate change, so
+            # applying it late would make the clock jump (backward, if the rate was lowered).
             "FAKETIME_NO_CACHE": "1",
         }
 

@@ -1,4 +1,4 @@
-"""A TCP proxy that applies the network state to one link.
+"""A TCP proxy that applies network faults to the connections it forwards.
 
 It imitates a faulty network without needing privileges. Data that is sent over a blocked path
 waits, and arrives late if the path heals soon. If the path stays blocked for GIVE_UP_S, the
@@ -34,8 +34,8 @@ def _reset(transport: asyncio.Transport) -> None:
 
 
 def _address(transport: asyncio.BaseTransport, end: str) -> str:
-    """The host:port of ``end`` ("sockname" or "peername"), or "" for a socket that was reset at
-    once."""
+    """The host:port of ``end`` ("sockname" or "peername"), or "" if an early reset has made it
+    unavailable."""
     address = transport.get_extra_info(end)
     return f"{address[0]}:{address[1]}" if address else ""
 
@@ -165,7 +165,7 @@ class Connection:
             self.abort()
 
     def lost(self) -> None:
-        """Handle the loss of one socket. The other side does not notice while the link is cut."""
+        """Handle the loss of one socket. If the link is cut, the other socket is closed later."""
         self._is_broken = True
         if not self._is_cut:
             self.abort()
@@ -181,7 +181,7 @@ class Proxy:
     """Accepts connections and forwards them to ``target``.
 
     ``dialler`` is the source's name, or a function that finds the name from a connection's address.
-    If the function returns None, the connection is refused. Without ``framing``, the stream is not
+    If the function returns None, the connection is dropped. Without ``framing``, the stream is not
     split into frames.
     """
 
