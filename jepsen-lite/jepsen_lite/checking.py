@@ -76,7 +76,7 @@ def read(path: Path, form: str) -> History:
 
 
 def check_history(history: History, names: list[str] | None, ok_min: int) -> list[Judgement]:
-    """Run the checkers ``names``, or the model's. Raises HistoryError for a malformed history."""
+    """Run the checkers ``names``, or the model's. Raises HistoryError if validation fails."""
     if history.model not in MODELS:
         known = ", ".join(sorted(MODELS))
         raise HistoryError(

@@ -1,4 +1,4 @@
-"""Checks whether a copy's write with a stale fencing token was accepted or refused.
+"""Checks whether a write with a stale fencing token, by a copy of the tested program, succeeded.
 
 A write's exact time is unknown. It lies between the report of its outcome and the copy's previous
 ``begin`` or write report with that token. If the test paused the copy at its ``attempt`` report,
@@ -85,11 +85,11 @@ class StaleWrites:
     def __init__(self, judgement: Judgement) -> None:
         self.figures = Counter(dict.fromkeys(["stale_writes_refused", *_UNTESTED], 0))
         self.latest: dict[object, Op] = {}
-        """For each name, the latest ``effect`` report (an accepted write)."""
+        """The latest ``effect`` report (an accepted write), by the work's name."""
         self._judgement = judgement
         self._began_ns: dict[tuple[object, object, object], int] = {}
         self._records: dict[object, list[Op]] = {}
-        """For each name, the accepted writes that set a new highest token."""
+        """The accepted writes that set a new highest token, by the work's name."""
 
     @property
     def attempts(self) -> int:

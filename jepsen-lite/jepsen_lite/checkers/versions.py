@@ -1,7 +1,7 @@
-"""Checks versioned registers, whose versions give the order of the writes. O(n log n).
+"""Checks versioned registers, whose versions give the order of the writes.
 
-A znode's version counts its writes, so no search is needed. The checker builds the chain of
-versions, each with one write and one value, fills gaps with unanswered writes, and compares the
+A znode's version counts its writes, so an O(n log n) sort orders them. The checker builds the chain
+of versions, each with one write and one value, fills gaps with unanswered writes, and compares the
 chain with real time. This is exact if the znode exists throughout and at most one write is
 unanswered. If several are unanswered, it is unknown which of them made a version that nobody read.
 

@@ -1,11 +1,11 @@
-"""Checks that watches deliver every change once, in order, and before any newer reply. O(n log n).
+"""Checks that watches deliver every change once, in order, and before any newer reply.
 
 The revisions in the writes' replies give the expected events. An unanswered write may have any
 revision. The rules are ``filter`` (only watched changes), ``ordered``, ``unique``, ``reliable`` (no
 acknowledged change is skipped by a later event or bookmark), ``content`` (an event matches its
 write), ``phantom`` (no event without a write), ``atomic`` (a revision's changes arrive in one
 event) and ``newer-state`` (the watching process gets a change's event before any reply that
-reflects the change).
+reflects the change). The check takes O(n log n) per watch.
 """
 
 from __future__ import annotations

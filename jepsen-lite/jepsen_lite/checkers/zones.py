@@ -59,8 +59,8 @@ def check(history: History) -> Judgement:
 def _clusters(
     judgement: Judgement, key: str | int | None, ops: list[Op], initial: Hashable
 ) -> list[_Cluster] | None:
-    """Group the operations by value. Returns None if a write repeats the initial value or another
-    write's, because the algorithm needs unique values."""
+    """Group the operations by value. Returns None if a value may have been written twice, counting
+    the initial value, because the algorithm needs unique values."""
     clusters: dict[Hashable, _Cluster] = {initial: _Cluster(None)}
     failed: dict[Hashable, Op] = {}
     for op in ops:

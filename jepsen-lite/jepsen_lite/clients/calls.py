@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from jepsen_lite.history_file import Writer
 
 NO_ENTRY: Final = frozenset({SessionExpiredError.code, SessionMovedError.code, NoSpaceError.code})
-"""Error codes that do not count as answers, because they do not depend on the znode tree."""
+"""Error codes that do not depend on the znode tree, so their calls are not recorded as OK."""
 KINDS: Final[dict[type, str]] = {
     rq.Create: "create",
     rq.Delete: "delete",
