@@ -103,11 +103,11 @@ class Call:
     body: list[Json] = field(default_factory=list)
     revision: int = UNKNOWN_REVISION
     level: int = 0
-    """A read's consistency level: 0 is linearizable, and 1 and 2 are served locally."""
+    """A read's consistency level: 0 (linearizable), 1 (session) or 2 (stale)."""
     sent_again: bool = False
-    """Whether the call may have been resent out of order on another connection. This can happen to
-    a call that a server refused, and to a read, which may then see later writes of its own session.
-    Histories from version 0.7.0 or earlier mark every resent call."""
+    """Whether resending on another connection may have put the result out of order. This can happen
+    to a call that a server refused, and to a read, which may then see later writes of its own
+    session. Histories from version 0.7.0 or earlier mark every resent call."""
     op: int = -1
     id: int = -1
     node: str | None = None

@@ -91,7 +91,7 @@ class Partition(_Cut):
             from_it = {(leader.name, other) for other in others}
             return from_it if self.rng.random() < 0.5 else {(b, a) for a, b in from_it}
         # Put the leader first, because ``_split`` lets the middle server reach both sides of a
-        # bridge partition. With the leader there, the cut would block little traffic.
+        # bridge partition. With the leader in the middle, the cut would block little traffic.
         voters = [node.name for node in self.cluster.voters]
         pairs = _split(target, [leader.name, *(name for name in others if name in voters)])
         # Each observer is on the same side as one of the voters.

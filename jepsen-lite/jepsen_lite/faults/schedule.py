@@ -63,7 +63,7 @@ class Schedule:
         self._on_problem = on_problem
         self._succeeded = succeeded
         self.active: dict[str, list[str]] = {}
-        """The targets of each active fault, by its name."""
+        """The nodes, links or app copies that each active fault affects, by ``NAME[:TARGET]``."""
         self.injections = 0
         self.unproven = [text for text, _ in faults]
         """The faults whose effect has not been verified yet."""
