@@ -343,8 +343,8 @@ class Tree:
     def read(
         self, kind: str, path: str, *page: Any, who: Identities = ()
     ) -> tuple[int, tuple[Any, ...]]:
-        """Read the current state and return (code, body). To list children in pages, pass
-        (name to start after, maximum count) as ``page``."""
+        """Read the current state and return (code, body). For a paged list of children, ``page``
+        holds the name to start after and the limit."""
         node = self.nodes.get(path)
         if kind == "sync":
             return OK, (path,)
