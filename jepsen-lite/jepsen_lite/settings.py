@@ -60,13 +60,14 @@ class Settings:
     copies: int = 3
     app_timeout_s: float = 30.0
     no_sync: bool = False
-    """Whether to disable ``KazooStore``'s read barrier. Stale reads still count as violations."""
+    """Whether kazoo clients read without a preceding sync or write. Stale reads are still
+    violations."""
     require_fencing: bool = False
     """Whether a run of ``app`` needs at least one refused stale write in order to pass."""
 
     @property
     def tls_paths(self) -> tuple[str, str, str, str] | None:
-        """Directory, CA, certificate and key; None for plaintext."""
+        """The TLS paths (directory, CA, certificate, key), or None for plaintext."""
         paths = self.tls_dir, self.tls_ca, self.tls_cert, self.tls_key
         return paths if self.tls or any(paths) else None
 

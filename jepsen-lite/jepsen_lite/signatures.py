@@ -98,14 +98,14 @@ _TREE: Final = _object(version=_INT, tree=_map(_TEXT))
 SIGNATURES: Final[dict[str, dict[str, tuple[_Type, _Type]]]] = {
     # The less obvious events of the app model. A copy is one instance of the program under test.
     # - exit with a key: the process working on that key exited, but the copy may still run.
-    # - hold, depose, proceed: jepsen-lite paused the copy before a write, deleted its ephemeral
-    #   znodes, and let the write go ahead.
+    # - hold, depose, proceed: jepsen-lite paused the copy before a write, tried to delete its
+    #   ephemeral znodes, and let the write go ahead.
     # - miss: jepsen-lite could not pause a copy before a write, or could not control its threads.
     # - leftover: a child with this command line outlived the program after SIGTERM.
     # - stall: the copy or jepsen-lite itself was stalled for this many seconds.
     # - idle: the copy did not lead again within this many seconds.
     # - remove: the copy was killed to let another lead.
-    # - clock: clock faults began.
+    # - clock: clock faults may follow.
     # - healed, stop: the start and the end of the final wait for work.
     # - problem: the run is inconclusive for this reason.
     "app": {

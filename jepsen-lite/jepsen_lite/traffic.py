@@ -101,7 +101,7 @@ class Traffic:
         return self._stopping.is_set()
 
     async def leave(self) -> None:
-        """Let each worker release what it holds."""
+        """Run the workload's cleanup for each worker."""
         for worker in self.workers:
             with contextlib.suppress(StoreError, TimeoutError):
                 async with asyncio.timeout(LEAVE_WITHIN_S):

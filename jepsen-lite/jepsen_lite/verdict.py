@@ -41,9 +41,9 @@ def merged(verdicts: Iterable[Verdict]) -> Verdict:
 class Finding:
     """One violation. ``rule`` is a name that is stable within its checker.
 
-    ``sentence`` describes the violation. It is a clause without a full stop, so that a time can
-    precede it. The evidence is ``calls`` (indexes into ``History.calls``) or, if that is empty,
-    ``ops`` (indexes into ``History.ops``). List the offending operation first.
+    ``sentence`` describes the violation. Omit its initial capital and final full stop, because
+    reports add text around it. The evidence is ``calls`` (indexes into ``History.calls``) or, if
+    that is empty, ``ops`` (indexes into ``History.ops``). List the offending operation first.
     """
 
     rule: str

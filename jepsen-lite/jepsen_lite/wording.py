@@ -22,7 +22,7 @@ def cut(text: str, length: int = VALUE_MAX) -> str:
 
 
 def shown(value: Json) -> str:
-    """Format a value as short JSON. It may be a result of ``models.frozen``."""
+    """Format a value as short JSON. Values made hashable by ``models.frozen`` are accepted too."""
     return cut(_json(value))
 
 
@@ -44,7 +44,7 @@ def _json(value: Json) -> str:
 
 
 def client(op: Op) -> str:
-    """Name the client of ``op``, as in ``client 5``. A name such as ``listener 1`` is kept."""
+    """Name the client of ``op``, as in ``client 5``. A process name with a space gets no prefix."""
     if op.process == FINAL_PROCESS:
         return "the final reader"
     name = cut(str(op.process))

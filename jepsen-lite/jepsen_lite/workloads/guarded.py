@@ -1,4 +1,4 @@
-"""Tests fencing with a resource outside the service that checks a lock's tokens.
+"""Tests fencing with an external resource that checks a lock's tokens.
 
 A holder reads a number, waits, and writes it back plus one. Some holders lose their session while
 they wait and still write, as a paused process would. The resource refuses any token smaller than
@@ -47,7 +47,7 @@ class Resource:
 
 
 class Guarded(Workload):
-    """Increments under a lock. A holder writes even if it knows that it has lost the lock."""
+    """Increments a counter under a lock. A holder may write even if it knows it lost the lock."""
 
     name = "guarded"
     model = "lock"

@@ -26,9 +26,9 @@ CHANGES: Final = 0
 VOTERS_MIN: Final = 2
 """Servers are removed only if the cluster started with more voters than this."""
 RESTORES: Final = 0.5
-"""The share of the operator's steps that call ``_change``. The other steps read the membership."""
+"""The share of the operator's steps that may change the membership. The others only read it."""
 REMOVES: Final = 0.1
-"""The probability that ``_change`` removes a node when a removal is allowed."""
+"""The probability that ``_change`` tries to remove a node when that is allowed."""
 
 
 class Membership(Workload):
@@ -43,7 +43,7 @@ class Membership(Workload):
     def __init__(self, rng: random.Random, *, nodes: int, workers: int) -> None:
         super().__init__(rng, nodes=nodes, workers=workers)
         self._emptied: set[int] = set()
-        """The nodes that were wiped and have certainly not been added since."""
+        """The wiped nodes that can be added without another wipe."""
 
     async def prepare(self, store: Store) -> None:
         """Do nothing, because /zookeeper/config always exists."""
