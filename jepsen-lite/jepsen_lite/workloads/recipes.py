@@ -24,12 +24,12 @@ EXPIRED_AFTER_S: Final = 4.0
 other clients."""
 CLAIMS: Final = 16
 RELEASE_MARGIN_S: Final = 0.1
-"""``release`` records nothing if the hold expires within this time, because the hold may be lost
-before it is released."""
+"""``release`` records no operation if the hold could expire within this time, because it may be
+lost before it is released."""
 
 
 class RecipeWorkload(Workload):
-    """A workload with its znodes below ``base_path``. ``guarded_write`` sets that znode itself."""
+    """A workload that tests a recipe, and keeps its znodes under ``base_path``."""
 
     clients = ("native",)
 

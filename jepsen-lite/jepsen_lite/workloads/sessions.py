@@ -18,8 +18,8 @@ BASE_PATH: Final = f"{ROOT}/ephemerals"
 LONG_LIVED: Final = 0.3
 LONG_LIFE: Final = 3.0
 SHORT_LIFE: Final = 0.5
-"""The maximum time that a session is kept active, in session timeouts. A share LONG_LIVED of the
-sessions uses LONG_LIFE, and the rest use SHORT_LIFE."""
+"""Upper bounds for a session's randomly chosen lifetime, in session timeouts. LONG_LIVED is the
+fraction of sessions that use LONG_LIFE."""
 LOOKS_MAX: Final = 60
 LOOK_EVERY_S: Final = 0.2
 LATE_MS: Final = 3_500

@@ -4,8 +4,8 @@ A server cannot tell a crash from a connection that a proxy has closed, so the o
 be alive. To test this, a leader simulates a crash by disconnecting, and keeps running. It must stop
 claiming to lead before its successor is elected.
 
-The run's proxies reset both sides of a connection together. With --hosts, a proxy that closes only
-the server's side can make the run invalid. The checkers do not limit how long a takeover takes.
+The run's proxies reset both sides of a connection together. With --hosts, an external proxy that
+closes only the server's side can fail the test. The checkers do not limit a takeover's duration.
 """
 
 from __future__ import annotations

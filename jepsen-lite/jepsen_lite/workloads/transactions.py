@@ -53,7 +53,7 @@ class _Optimistic(Workload):
 
 
 class Append(_Optimistic):
-    """Transactions read lists and append to them, as in Elle's workload."""
+    """Transactions read lists and append to them, as in Jepsen's list-append test."""
 
     name = "append"
     model = "append"

@@ -1,8 +1,8 @@
 """Records what TreeCaches and their listeners show, to compare it with the committed writes.
 
-Each transaction also stores a copy of the whole new tree as the root znode's data, so a writer
-learns the tree with one read. The transaction checks and increments the root's version, so that
-version identifies the state of the tree.
+A transaction that changes the tree also stores a copy of the new tree as the root znode's data, so
+a writer learns the tree with one read. The transaction checks and increments the root's version, so
+that version identifies the state of the tree.
 """
 
 from __future__ import annotations

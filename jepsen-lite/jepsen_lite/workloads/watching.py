@@ -145,6 +145,6 @@ class Watch(Workload):
     async def _read(self, worker: Worker) -> None:
         begun_ns = now_ns()
         node = await worker.store.get(BASE_PATH)
-        # Record buffered events before the read: an event precedes any reply that shows its change.
+        # Record buffered events first, because an event precedes any reply that shows its change.
         self._drain(worker, worker.memory["stream"])
         self._note(worker, "get", BASE_PATH, None, begun_ns, None, node.revision)

@@ -70,7 +70,7 @@ class Jobs(RecipeWorkload):
 
         async def wait() -> Answer:
             with contextlib.suppress(OperationTimeoutError):
-                # On a slow cluster, ``get`` can time out even though an item is available.
+                # Try ``get_nowait`` first: a slow ``get`` can time out despite an available item.
                 jobs.append(await queue.get_nowait() or await queue.get(WAIT_S))
             return Answer(_delivery(jobs[0]) if jobs else None)
 

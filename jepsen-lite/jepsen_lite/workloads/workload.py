@@ -61,14 +61,15 @@ class Workload(ABC):
     recorded_clients: ClassVar[tuple[str, ...]] = ("native",)
     """The client libraries whose requests are recorded, for comparison with coord's log."""
     ok_min: ClassVar[int] = 50
-    """A run with fewer successful operations is inconclusive."""
+    """The fewest successful operations with which a run can pass."""
     local_ops: ClassVar[frozenset[str]] = frozenset({"claim", "expired", "gone"})
     """Operations that the fault schedule does not count as successes, because some can succeed
     without the cluster."""
     summary: ClassVar[str]
     workers: ClassVar[int] = 10
     takeover_s: ClassVar[float] = 0.0
-    """The native clients' ``takeover_s`` option; 0 disables it."""
+    """How soon a worker's session expires after its connection closes; 0 keeps the usual
+    timeout."""
     needs: ClassVar[frozenset[Ability]] = frozenset()
     cluster: Cluster
     """The cluster under test, which has the abilities in ``needs``. Set by the run."""
@@ -91,7 +92,7 @@ class Workload(ABC):
         """Perform one worker's next step, which may consist of several operations."""
 
     async def finish(self, worker: Worker) -> None:  # noqa: B027 - not every workload has any
-        """Perform the final operations, once everything is healed and the workers have stopped."""
+        """Perform the final operations, after the last fault and the workers' last steps."""
 
     async def leave(self, worker: Worker) -> None:  # noqa: B027 - most hold nothing
         """Clean up after a worker's last step, before its client closes."""
