@@ -157,7 +157,7 @@ class Connector:
     # --- the takeover period -------------------------------------------------------------------
 
     def defer_takeover(self) -> None:
-        """With ``takeover_s``, keep the socket open until the process exits, even after
+        """With ``takeover_s``, try to keep the socket open until the process exits, even after
         :meth:`stop`. Closing the socket would start the takeover period."""
         if self._watched is not None:
             self._watched.outlive()

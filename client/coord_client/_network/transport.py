@@ -117,7 +117,8 @@ class Link(asyncio.Protocol):
         self.leave(why)
 
     def outlive(self) -> None:
-        """Keep the socket open until the process ends, whatever happens to this object."""
+        """Duplicate the socket, so that closing this link leaves the connection open until the
+        process ends. Windows' default event loop defeats this, because it shuts sockets down."""
         if self._transport is not None and (sock := self._transport.get_extra_info("socket")):
             with contextlib.suppress(OSError):
                 sock.dup().detach()
