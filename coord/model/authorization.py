@@ -239,7 +239,7 @@ def names_toward_grants(path: str, who: Who) -> list[str]:
 
 
 def covers(new: Who, old: Who) -> bool:
-    """Whether the roles in ``new`` grant everything that those in ``old`` do."""
+    """Whether the roles in ``new`` grant the access to znodes that those in ``old`` do."""
     after, before = _scope(new), _scope(old)
     if after is None or after == before:
         return True

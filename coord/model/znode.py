@@ -103,7 +103,7 @@ class Stat(NamedTuple):
     """The revision that last created or deleted a child, or else ``czxid``.
 
     When the cluster grants a lock by creating a ``holder`` znode, that znode's ``pzxid`` is instead
-    the ``czxid`` of the waiter's znode."""
+    the ``czxid`` of the waiter's znode. A read of a past revision may give only an upper bound."""
 
     def pack(self) -> bytes:
         """The 68-byte wire and disk form."""

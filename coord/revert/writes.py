@@ -129,8 +129,8 @@ def _steps(plan: Plan) -> Iterator[Step]:
             # would then remove the empty container.
             is_early = item.znode.then and item.znode.then.mode is not CreateMode.CONTAINER
             advances = _advance(item.path, counters.pop(item.path, 0) if is_early else 0)
-            # Try to put the first advance in the create's transaction. After an interruption, the
-            # next revert then sees in the history that advancing began.
+            # Try to put the counter's first increment in the create's transaction. If this revert
+            # is interrupted, the next one finds that increment in the history and does the rest.
             yield step + (next(advances, ()) if item.action == "create" else ())
             yield from advances
     for path, count in counters.items():

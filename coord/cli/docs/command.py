@@ -19,9 +19,9 @@ from coord.model.errors import ConfigError
 def docs_command(name: str | None, as_json: bool) -> None:
     r"""Show a page of the manual, or print a deployment file. Without NAME, list them.
 
-    NAME is a path from a message or a link, or the end of one, with or without .md. On a terminal,
-    a page is formatted and shown in $PAGER. A pipe gets its Markdown. Other files are printed
-    unchanged.
+    NAME is a file's path, as coord's messages and the manual's links give it. Leading directories
+    and .md may be left out. On a terminal, a page is formatted and shown in $PAGER. A pipe gets its
+    Markdown. Other files are printed unchanged.
 
     \b
     Examples:

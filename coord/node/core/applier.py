@@ -260,7 +260,8 @@ class Applier:
     def _apply_after_reads(self, stops: Collection[bytes]) -> Steps[AppliedBatch]:
         """Serve the reads that must not see the batch's first entry, and then apply the batch.
 
-        ``stops`` are the commands that must wait for reads. The batch ends before the next of them.
+        ``stops`` are the commands that must wait for earlier reads. If a later entry holds such a
+        command, the batch ends before that entry.
         """
         command = self._current[0].payloads[0][STAMP.size :]
         if command in stops:

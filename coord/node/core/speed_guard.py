@@ -121,8 +121,8 @@ class SpeedGuard:
         self._led: _Term | None = None
         self._handover: Handover | None = None
         self._trial_until_ms = self._futile = 0
-        """When the trial period (TRIAL_MS) after a slow leader's handover ends, and the number of
-        consecutive futile handovers before that one."""
+        """A trial period (TRIAL_MS) follows a slow leader's handover, and ends at
+        ``_trial_until_ms``. ``_futile`` counts the consecutive futile handovers before it."""
         self._tolerated_ms = self._tolerated_term = self._tolerated_until_ms = 0
         self._stepped_down_ms: int | None = None
         """When this server stepped down. None once it knows a leader or has reset its blocked

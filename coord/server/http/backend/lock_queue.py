@@ -176,7 +176,7 @@ class LockQueue:
         return QueuePosition(contender, len(ahead), blocker or HOLDER)
 
     async def _is_stray(self, name: str) -> bool:
-        """Whether an apparent contender is known to be persistent, and so would never leave."""
+        """Whether an apparent contender is known not to be ephemeral, as a real one is."""
         request = rq.Exists(join(self._path, name), False, _SESSION)
         try:
             (packed,) = (await self._caller.ask(request)).body
