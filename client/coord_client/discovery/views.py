@@ -238,7 +238,7 @@ class ServiceView(View[ServiceState]):
 
 
 class Catalog(View[Mapping[str, ServiceState]]):
-    """The instances of all services under ``root``.
+    """The instances of the services under ``root`` that the client may read.
 
     :param client: The client whose session is used.
     :param root: The znode under which services are registered.
