@@ -220,7 +220,7 @@ class QueueEntry:
                     # Skip confirm(): the cluster has checked for other libraries' contenders.
                     return self._hold(stat)
             if len(ahead) <= _AHEAD_CHECKED_MAX:
-                # The grant succeeds only if no predecessor or holder remains.
+                # The grant fails if a holder or a contender in ``ahead`` remains.
                 stat = await self._try_grant(ahead)
         await self._steps.confirm()
         return self._hold(stat)
