@@ -216,8 +216,9 @@ class ServiceView(View[ServiceState]):
     :param client: The client whose session is used.
     :param name: The service's name.
     :param root: The znode under which services are registered.
-    :param retain_s: If most instances lose their sessions together, they stay available. Once some
-        instance is registered and healthy, the lost ones normally stay up to this many seconds.
+    :param retain_s: How long lost instances are kept. If most instances of a service lose their
+        sessions together, they stay available. Once that service has a registered, healthy
+        instance, they normally stay up to this many more seconds.
     """
 
     def __init__(
@@ -242,8 +243,9 @@ class Catalog(View[Mapping[str, ServiceState]]):
 
     :param client: The client whose session is used.
     :param root: The znode under which services are registered.
-    :param retain_s: If most instances lose their sessions together, they stay available. Once some
-        instance is registered and healthy, the lost ones normally stay up to this many seconds.
+    :param retain_s: How long lost instances are kept. If most instances of a service lose their
+        sessions together, they stay available. Once that service has a registered, healthy
+        instance, they normally stay up to this many more seconds.
     """
 
     def __init__(

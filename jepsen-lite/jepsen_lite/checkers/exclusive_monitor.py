@@ -47,7 +47,8 @@ _FORGOTTEN: Final = (
 
 @dataclass(slots=True, eq=False)
 class Work:
-    """One copy's period of exclusive work on one name, from its ``begin`` report."""
+    """A period in which one copy works under a named lock or leadership. It starts with the copy's
+    ``begin`` report."""
 
     begin: Op
     starts: int
