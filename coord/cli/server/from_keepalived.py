@@ -65,7 +65,7 @@ def from_keepalived_command(
 
     A report is printed to standard error and appended to the new file. It lists the differences
     that can cost availability or data, then general notes, and then harmless omissions.
-    keepalived's passwords are never copied or printed.
+    The passwords in auth_pass lines are left out.
 
     \b
     Example:
