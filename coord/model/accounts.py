@@ -247,7 +247,8 @@ class Accounts:
         return scope
 
     def _user(self, proven: tuple[Identity, ...]) -> User | None:
-        """The user that logged in, unless it or its credential has been revoked since."""
+        """The user that logged in; None if it is gone or its password, token or certificate is
+        revoked."""
         name = value_of(USER, proven)
         method, _, credential = value_of(PROOF, proven).partition(":")
         user = self.users.get(name)
