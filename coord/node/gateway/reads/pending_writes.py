@@ -91,7 +91,7 @@ class PendingWrites:
             return 0
         now_ms, scans = self._clock.monotonic_ms(), self._scans
         if scans and scans[-1].last > last and not self.readers:
-            scans.clear()  # A new leader has discarded entries, which will never be applied.
+            scans.clear()  # Do not wait for entries that a new leader discarded.
         is_late = self._remaining_ms(now_ms) <= 0
         scanned = scans[-1].last if scans else applied
         if scanned < last and len(scans) < SCANS_MAX:

@@ -331,8 +331,8 @@ class Attachments:
             self._liveness.absences.attached(row.id, applied.generation, row.timeout_ms)
 
     def _not_attached(self, session: int) -> None:
-        """Fail all handshakes that wait to attach this session. Called when applying an attach
-        entry shows that the session has ended."""
+        """Fail all handshakes whose attach of this session is proposed. Called when applying an
+        attach entry shows that the session has ended."""
         for key in [key for key, it in self._pending.items() if it.session == session]:
             pending = self._take(key)
             self._forwarder.note_progress()

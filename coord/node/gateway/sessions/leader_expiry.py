@@ -7,9 +7,9 @@ The timing rules are in ``coord.session.expiry``.
 
 An acknowledgement promises a client that its session will not expire within one timeout of sending
 the heartbeat. The client relies on its locks for that long. The leader must therefore not
-acknowledge a heartbeat if a newer leader may already be counting the timeout, or if a leader has
-proposed the session's expiry. A session can still be ended early on purpose. For example, a client
-can ask for that to happen if its connection closes (see the ``takeover`` module).
+acknowledge a heartbeat if a newer leader may already be counting the timeout, or if an expiry that
+a leader has proposed may still end the session. A session can also be ended early on purpose. For
+example, a client can ask for that to happen if its connection closes (see ``takeover``).
 """
 
 from __future__ import annotations
@@ -239,7 +239,8 @@ class LeaderExpiry:
             self._policy.closed(applied.session)
 
     def check(self) -> None:
-        """Propose the expiry of overdue sessions. Called at least every CHECK_INTERVAL_MS."""
+        """Propose the expiry of overdue sessions. Called at least every CHECK_INTERVAL_MS, unless
+        the timer is late."""
         self._policy.free_some()
         # After a full batch of expiries, propose no more until it is applied.
         if self.has_more and self._policy.is_ending(self._last_proposed):

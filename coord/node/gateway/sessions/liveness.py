@@ -2,8 +2,9 @@
 
 Heartbeats bypass the log. ``leader_expiry`` receives them and decides which sessions expire.
 
-A native client's ping is answered only after the leader's acknowledgement, because the client
-relies on its locks for one session timeout after sending the ping. ZooKeeper pings skip this wait.
+An attached native client's ping is answered only after the leader's acknowledgement, because the
+client relies on its locks for one session timeout after sending the ping. ZooKeeper pings skip this
+wait.
 
 The leader's acknowledgements are also called confirmations. They are *late* once they lag by half
 the grace period (``grace_ms``). The module ``unconfirmed`` then decides how long to serve each
@@ -100,7 +101,7 @@ class Liveness:
         contacts, self._contacts = self._contacts, {}
         self._heartbeats.heard_all(contacts)
         # This server sees no pings on a socket that it has stopped reading. Record a heartbeat for
-        # such a client, unless the client does not read its replies.
+        # such a client, unless its output is held back or congested, as when it stops reading.
         unread = [conn for conn in self._attached.values() if conn.paused and not conn.is_congested]
         self._review(now_ms)
         for conn in unread:
