@@ -10,7 +10,8 @@ A timeout cannot distinguish lost commands from ones on a slow link, where a sec
 add delay. Losses are instead detected with batches of session heartbeats, which use the same
 ordered link as commands. The leader answers a batch with its *log end*: the index that its log
 will reach with the commands accepted so far. Once this server has applied that index, a command
-that was sent before the batch and is still unapplied must be lost.
+that was sent before the batch and is still unapplied must be lost, unless a membership entry
+overtook it.
 """
 
 from __future__ import annotations

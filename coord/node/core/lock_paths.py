@@ -118,7 +118,7 @@ def is_old_contender(create: rq.Create) -> bool:
 
 def keep_lock_path(reader: TreeReader, create: rq.Create, who: tuple[Identity, ...]) -> list[bytes]:
     """Return commands that ensure that the lock path exists for a 0.1.0 client's lock request.
-    Propose them before the request, ``create``. The list may be empty.
+    Propose them before the request, ``create``.
 
     The log may hold a deletion of the path that ``reader`` does not show yet, so the commands cover
     both cases. If the path exists, one command rewrites its mark. That raises the path's version,

@@ -1,6 +1,6 @@
 """Proposes membership changes: operator requests, replacement of wiped servers, new addresses.
 
-An *observer* is a learner that is never promoted automatically. A new server can ask for this role
+An *observer* is a learner that Raft never promotes by itself. A new server can ask for this role
 in its hello (handshake message). It is added without an operator's request, because it cannot
 affect the quorum.
 

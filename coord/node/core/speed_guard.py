@@ -142,9 +142,10 @@ class SpeedGuard:
 
     @property
     def has_rival(self) -> bool:
-        """Whether another voter has been much faster than this leader for STUCK_PATIENCE_MS. A
-        shorter time proves nothing: just after a server dies, the other voters seem faster because
-        their last reports still show good links to it."""
+        """Whether another voter with disk space has been much faster than this leader for
+        STUCK_PATIENCE_MS, ignoring tolerated delays. A shorter time proves nothing: just after a
+        server dies, the other voters seem faster because their last reports still show good links
+        to it."""
         return self._led is not None and self._led.slow_ms >= STUCK_PATIENCE_MS
 
     def keeps_waiting(self, peer: NodeId) -> bool:

@@ -1,8 +1,8 @@
 """Checks reads and watches against a user's roles, which may grant only parts of the tree.
 
-The check precedes the lookup, so a refusal does not reveal whether the path exists.
-Writes are checked later, when they are applied. The one-shot watches in a setWatches request are
-checked as they are restored.
+The check precedes the lookup, so a refusal does not reveal whether the path exists, except for
+ancestors of granted paths. Writes are checked later, when they are applied. The one-shot watches in
+a setWatches request are checked as they are restored.
 """
 
 from __future__ import annotations
