@@ -30,13 +30,14 @@ from that address are exempt."""
 
 def source_of(address: str) -> str:
     """The address that guesses are counted against: the host of "host:port" or, for IPv6, its /64
-    network, because one client usually controls all of that network. Empty for the local socket."""
+    network, because one client usually controls all of that network. Empty for the local socket or
+    a disconnected HTTP client."""
     return _source_of_host(address.rpartition(":")[0])
 
 
 @lru_cache(maxsize=4_096)
 def _source_of_host(text: str) -> str:
-    """Cached, because parsing the address would slow every login."""
+    """Return the host's source address, cached because parsing would slow every login."""
     host = ip_of(text) or ""
     return str(ipaddress.ip_network((host, 64), strict=False)) if ":" in host else host
 

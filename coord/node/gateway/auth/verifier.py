@@ -200,8 +200,8 @@ class Verifier:
             conclude(error)
 
     def _charge_ticket(self, source: str, ticket: bytes) -> None:
-        """Count a bad ticket as a guess, but only once. After a change of the server's key, a
-        client repeats its old ticket until that expires."""
+        """Count a bad ticket as a guess, unless it is among the last VERDICTS_MAX counted. After a
+        change of the server's key, a client repeats its old ticket until that expires."""
         if ticket not in self._bad_tickets:
             self._ticket_throttle.charge(source, None, self._clock.monotonic_ms())
         _keep(self._bad_tickets, ticket, None)

@@ -30,15 +30,16 @@ class Phase(IntEnum):
     """No new request is served. The client may still be sent the reason for closing, or the
     watch events and replies that are already queued in ``EventQueues``."""
     READ_ONLY = 4
-    """ZooKeeper's read-only mode, offered while no leader confirms this server's heartbeats in
-    time. The session is not attached."""
+    """ZooKeeper's read-only mode. If enabled, it is offered while no leader confirms this server's
+    heartbeats in time. The session is not attached."""
 
 
 class Pause(IntEnum):
     """Why a connection's requests are queued instead of served. Each reason is one bit.
 
-    Pings and some admin requests can be served anyway. Pauses are not counted, so a connection must
-    not run two tasks that pause it for the same reason.
+    Pings, handshakes, some admin requests and reads that a write has overtaken can be served
+    anyway. Pauses are not counted, so a connection must not run two tasks that pause it for the
+    same reason.
     """
 
     RECONFIG = 1
@@ -181,8 +182,8 @@ class Connection:
         self._authorize: Callable[[Connection], None] | None = None
         """The callback that recomputes ``_identities_here``, or None if that is up to date."""
         self.is_confined = False
-        """Whether anything besides ACLs may restrict the client, such as its user's roles or a
-        missing login. Also true while ``_identities_here`` is outdated."""
+        """Whether the user's roles, or a missing or revoked login, may restrict the client. Also
+        true while ``_identities_here`` is outdated."""
         self.needs_login = False
         """Whether this server still requires a login from the client."""
         self.sasl = SaslState()
@@ -223,12 +224,12 @@ class Connection:
         self.paused = False
         """Whether the gateway has stopped reading the socket."""
         self.unweighed = 0
-        """An estimate of the bytes in ``waiting``. When the estimate exceeds
-        WAITING_BYTES_MAX, ``weigh`` replaces it with the measured size."""
+        """An estimate of the bytes in ``waiting``, which ``weigh`` maintains."""
         self.traffic = Traffic()
 
     def wrap_codec(self, wrapper: Codec) -> None:
-        """Encode all further output with ``wrapper``, which speaks the same protocol."""
+        """Replace the codec with ``wrapper``, which speaks the same protocol. Watch events shared
+        between connections can bypass it."""
         self.codec = wrapper
 
     def replace_link(self, stand_in: ClientLink) -> None:

@@ -1,7 +1,7 @@
 """Estimates the busiest paths and clients from a random sample of requests, for ``coord top``.
 
-Sampling stops when reports are no longer requested. To limit its cost, the sampling rate falls as
-the load rises, and at most SAMPLES_KEPT samples are kept.
+To limit the cost, the sampling rate falls as the load rises, and at most SAMPLES_KEPT samples are
+kept.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ class Counted(Protocol):
 
 
 class NodeTraffic:
-    """The traffic of all connections of one server, including closed ones.
+    """The traffic of all of a gateway's connections, including closed ones.
 
     Each total is the sum of the open connections' counters plus an offset (``_received`` or
     ``_sent``). Closing or resetting a connection adds its counts to the offsets. ``reset`` lowers
