@@ -1,8 +1,8 @@
 """Serves the requests of ``coord doctor`` and ``coord top``.
 
-A server also fetches these reports from its peers, for clients that cannot reach every member. A
-peer sends its full report, and the server that the client is connected to removes what the client
-may not see.
+A server also fetches these reports from its peers, for clients that cannot reach every member, and
+removes what the client may not see. Peers send their full reports, but withhold the names of
+expiring credentials from servers running 0.7.0 or earlier.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ BASELINE_MS: Final = 5 * 60_000
 and diagnostics report the increase since the older one. A solved problem therefore disappears from
 the report within two intervals."""
 REUSE_MS: Final = 1_000
-"""Diagnostics report how close the server is to each of its limits. That measurement is cached for
-this long, because it visits every session and connection."""
+"""The server's usage of limited resources, such as sessions and watches, is cached for this long,
+because measuring it visits every session and connection."""
 INTERVAL_MS_MAX: Final = 3_600_000
 NAMED_MAX: Final = 10
 """A report names at most this many expiring certificates, and as many expiring tokens."""

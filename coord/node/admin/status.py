@@ -286,8 +286,8 @@ def _members(node: StatusSource, errors: dict[int, str]) -> tuple[MemberStatus, 
     raft = node.raft
     progress = raft.statistics().progress
     # If a follower's match index is 0, count its lag as the leader's whole log, plus one entry if
-    # it needs a snapshot. Counting from 0 could give a huge lag, because log indexes can start near
-    # 10**15 after an import or a restore.
+    # a snapshot precedes the log. Counting from 0 could give a huge lag, because log indexes can
+    # start near 10**15 after an import or a restore.
     before_snapshot = max(0, node.store.log.first_index() - 2)
     matches = {follower.id: follower.match or before_snapshot for follower in progress}
     silent = {follower.id for follower in progress if not follower.recently_active}

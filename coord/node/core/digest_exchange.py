@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 class DigestExchange:
     """Shares this server's digest samples, and compares them with those of its peers.
 
-    A sample is the state digest at one log index. ``alarm`` is set when all voters have reported
-    and no digest has a majority. It is cleared when they all agree at a later index.
+    A sample is the state digest at one log index. ``alarm`` is set when this server and all voters
+    have reported and no digest has a majority. It is cleared when all voters agree at a later
+    index.
     """
 
     def __init__(

@@ -24,7 +24,8 @@ class Verdict(Enum):
 
     - AGREED: neither of the other verdicts applies, possibly because samples are missing.
     - MINORITY: a majority of the voters has a digest that differs from this server's.
-    - SPLIT: every voter has reported and no digest has a majority, so the correct one is unknown.
+    - SPLIT: this server and every voter have reported, and no digest has a majority, so the correct
+      one is unknown.
     """
 
     AGREED = "agreed"
