@@ -101,7 +101,8 @@ class Liveness:
         contacts, self._contacts = self._contacts, {}
         self._heartbeats.heard_all(contacts)
         # This server sees no pings on a socket that it has stopped reading. Record a heartbeat for
-        # such a client, unless its output is held back or congested, as when it stops reading.
+        # such a client, unless its output is held back or congested, as when the client stops
+        # reading.
         unread = [conn for conn in self._attached.values() if conn.paused and not conn.is_congested]
         self._review(now_ms)
         for conn in unread:
