@@ -1,4 +1,4 @@
-"""Builds the objects that every request handler uses."""
+"""Builds the objects that the request handlers share."""
 
 from __future__ import annotations
 

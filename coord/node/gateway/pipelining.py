@@ -9,8 +9,8 @@ like ordinary reads, so their watches and the order of events need no special ca
 
 An overtaken read cannot be answered once write 2 is applied. If the connection ends, for example
 because a snapshot replaces the tree, the read is dropped and a ZooKeeper client reports a
-connection loss. A native client would send the read again and see its own later write, so the
-writes of native sessions overtake nothing.
+connection loss. A native client would resend the read and could see its own later write, so its
+writes overtake nothing while its connection is open.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
 
 BUDGET_BYTES: Final = 2 * MIB
 """Limits the total estimated size of the replies to overtaken reads. The applier must produce these
-replies even if the client reads nothing, so this bounds both their memory and the delay of other
-writes."""
+replies even if the client reads nothing, so this bounds their memory and the delay of other writes,
+unless the znodes outgrow the estimates."""
 READ_BYTES: Final = 2 * KIB
 """Added to each estimated reply size, to account for the time that any read takes."""
 NAME_BYTES: Final = 256
@@ -102,8 +102,8 @@ class Pipelining:
         return has_room and conn.waiting_writes > 0 and type(first.request) in _READS
 
     def overtake(self, conn: Connection) -> None:
-        """Submit the first queued write if only cheap reads precede it. Otherwise the write stays
-        queued, and ``may_overtake`` becomes false."""
+        """Submit the first queued write if only syncs and single-znode reads precede it, and they
+        fit the remaining budget. Otherwise it stays queued, and ``may_overtake`` becomes false."""
         count, cost = _leading_reads(conn), 0
         if type(conn.waiting[count].request) not in WRITES:
             conn.keep_first_in_place()

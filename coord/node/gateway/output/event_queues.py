@@ -280,7 +280,7 @@ class EventQueues:
             self._update()
 
     def close(self, conn: Connection) -> None:
-        """Close the connection's socket once everything in its queue has been sent."""
+        """Close the connection's socket once everything in its queue is sent or discarded."""
         queue = self._queues.get(conn)
         if queue is None or queue.is_empty:
             conn.link.close()

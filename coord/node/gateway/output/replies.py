@@ -105,8 +105,8 @@ class Replies:
             self.mark(conn)
 
     def send_pieces(self, conn: Connection, pieces: tuple[bytes, ...]) -> None:
-        """Send a frame with a large value, given in pieces. The pieces are joined, which copies the
-        value, only if the frame must wait behind watch events."""
+        """Send a frame with a large value, given in pieces. This method joins them, which copies
+        the value, only if the frame must wait behind watch events."""
         self.flush()
         if self._queues.revision_of(conn) is not None:
             self.send(conn, b"".join(pieces))
