@@ -50,7 +50,10 @@ class CoordError(Exception):
 
 
 class RequestError(CoordError):
-    """The request failed. Nothing was changed, unless ``definite`` is False."""
+    """The request failed. It changed nothing, unless ``definite`` is False.
+
+    A call's earlier requests, as in a recursive delete, stay applied.
+    """
 
     definite = True
 

@@ -26,7 +26,7 @@ LOCK_WAITER_LEVEL: Final = 3
 """Adds the ``LOCK_WAITER`` create mode, which lets one log entry release a lock and grant it to the
 next waiter."""
 COUNTERS_LEVEL: Final = 4
-"""Adds sequence counters that never restart, and versions that skip −1."""
+"""Adds sequence counters that never wrap, and versions that skip −1."""
 PINGS_LEVEL: Final = 5
 """Adds pings between voters. They are not stored, so two servers use them as soon as both support
 this level, whatever the cluster's level is."""

@@ -86,8 +86,8 @@ def _resolved(
             return rq.Refuse(NoNodeError.code, f"znode {path} does not exist")
         if in_multi:
             return rq.Refuse(NoAuthError.code, f"the ACL of {path} does not allow this")
-        # Apply refuses a single create unless the parent changes first. In case the create does
-        # succeed, use an ACL that admits nobody but the caller.
+        # Apply refuses a single create unless the parent or the caller's roles change first. The
+        # fallback ACL admits only the caller.
         return request._replace(acl=_for_users(ALL, identities) or (Acl(0, "world", "anyone"),))
     acl = yield from _inherited(path, parent[0], rule, identities)
     return request._replace(acl=acl)

@@ -90,7 +90,7 @@ def checked_meta(meta: object) -> dict[str, str]:
 
 def checked_address(address: object) -> str:
     """Return an IP address or host name in its canonical form. Raises BadArgumentsError."""
-    # Refuse IPv6 zones: ipaddress accepts any text as one, and they mean nothing on another host.
+    # Refuse IPv6 zones: ipaddress accepts unsafe text as one, and they mean nothing on other hosts.
     if isinstance(address, str) and address.isascii() and "%" not in address:
         try:
             ip = ipaddress.ip_address(address.removeprefix("[").removesuffix("]"))

@@ -20,7 +20,7 @@ class Effect(Enum):
     """What an operation does. This decides how it is served, and when it is audited."""
 
     WRITE = "write"
-    """Changes znodes through a log entry, exactly once and in session order."""
+    """Changes znodes through the log, in session order, at most once per sequence number."""
     CONDITION = "condition"
     """Occurs only inside a multi, which it can cause to fail."""
     CLUSTER_CHANGE = "cluster change"

@@ -254,7 +254,8 @@ class RecipeSteps:
     async def position(self, contender: str, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Position:
         """Where the contender is in the queue. Raises PlaceLostError, ForeignPathError.
 
-        A stale listing that includes the contender is safe: the queue ahead only shrinks.
+        A stale listing that includes the contender is safe: the queue ahead only shrinks, unless
+        the sequence counter wraps.
         """
         names = await self._names(level)
         queue = await self._queue_of(names)
@@ -425,8 +426,8 @@ class RecipeSteps:
         except (InvalidAclError, TransactionError) as error:
             if cause_of_error(error) is not Cause.NO_INHERITED_ACLS:
                 raise
-        # The server predates the ``inherit`` scheme. An ACL cannot name the recipe's other users
-        # without their password hashes, so give everyone the permissions that the recipe needs.
+        # The server predates the ``inherit`` scheme. Naming the recipe's other users in an ACL may
+        # require their password hashes, so give everyone the permissions that the recipe needs.
         return await send((Acl(READ | rule.perms, "world", "anyone"),))
 
     async def _inherited(self, parent: str, rule: Acl) -> tuple[Acl, ...]:
