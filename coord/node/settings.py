@@ -49,7 +49,7 @@ class NodeSettings:
     """The highest feature level that this release supports."""
     hold: bool = False
     """The setting ``upgrade.hold``. If true, an existing cluster's feature level rises only on an
-    operator's request."""
+    operator's request. A 0.2.0 leader ignores it."""
     auto_transfer: bool = True
     """Whether a leader that is much slower than another voter may transfer leadership to it."""
     drift_ppm: int = 1_000
@@ -90,7 +90,8 @@ class NodeSettings:
 
     @property
     def grace_ms(self) -> int:
-        """The leader's minimum wait between a session's deadline and its expiry (see ``GRACE_MS``).
+        """The leader's minimum wait between a timed-out session's deadline and its expiry (see
+        ``GRACE_MS``).
 
         A server without a leader considers itself cut off once its session heartbeats have been
         unconfirmed for half the grace time. To give an election time to finish first, the grace

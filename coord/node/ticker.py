@@ -1,7 +1,7 @@
 """Generates Raft ticks and detects stalls of the event loop.
 
-The timer sleeps through ticks in which nothing is due. ``check`` delivers the skipped ticks, so
-that Raft's tick count is the same as if none had been skipped.
+The timer sleeps through ticks in which nothing is due. Unless the loop has stalled, ``check``
+delivers the skipped ticks, so that Raft's tick count is the same as if none had been skipped.
 
 A process that was suspended, swapped out or migrated resumes with stale state. The stall must be
 handled before queued input, so ``check`` runs when the timer expires and before input from peers or

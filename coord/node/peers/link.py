@@ -1,7 +1,7 @@
 """Reads and writes frames on one TCP connection between two servers, with bounded buffers.
 
-Each server sends messages on the connection that it dialled. On a connection that it accepted, it
-sends only control messages. The module ``transport`` decides which links to keep.
+Each server sends messages on the connection that it dialled. On a connection that it accepted, the
+only frames it sends are control messages. The module ``transport`` decides which links to keep.
 
 The control messages are:
 
@@ -119,7 +119,7 @@ class PeerLink(asyncio.Protocol):
         self._owner.on_connected(self)
 
     def data_received(self, data: bytes) -> None:
-        """Handle the complete frames. Consecutive messages are delivered as one batch."""
+        """Consecutive messages are delivered as one batch."""
         self._owner.before_input()
         self._owner.received_bytes += len(data)
         try:

@@ -2,8 +2,8 @@
 
 The log defines the membership, but a lagging server may know only members that have since been
 replaced. Each peer therefore reports its membership in its *hello*, the handshake message. The
-lagging server *adopts* a peer's newer membership: at least until its own log catches up, it also
-dials and accepts the servers in that membership.
+lagging server *adopts* a peer's newer membership: it also dials and accepts the servers in that
+membership, at least until its own log catches up or it adopts a newer one.
 
 A joining server accepts its configured peers while it knows no membership. The leader may not be
 among them, so a joining server adopts memberships too.
@@ -29,8 +29,9 @@ class Standing(Enum):
     MEMBER = "member"
     """Messages are exchanged with the peer."""
     CANDIDATE = "candidate"
-    """The link stays open, but carries only control messages such as the hello. The peer may take
-    part in a bootstrap, replace an old incarnation, or be added as a new member."""
+    """The link stays open, but this server sends and handles only control messages such as the
+    hello. The peer may take part in a bootstrap, replace an old incarnation, or be added as a new
+    member."""
     REFUSED = "refused"
 
 
@@ -88,7 +89,6 @@ class Roster:
             self._adopted = None
 
     def set_feature_level(self, level: int) -> bool:
-        """Record the feature level, and return whether it has changed."""
         has_changed, self._feature_level = level != self._feature_level, level
         return has_changed
 
@@ -213,7 +213,6 @@ def _everybody(membership: Membership) -> tuple[Member, ...]:
 
 
 def _misfit(own: Hello, hello: Hello) -> Verdict | None:
-    """Return a refusal if the protocol versions, server ids or cluster ids conflict, else None."""
     if hello.protocol < own.protocol_min or own.protocol < hello.protocol_min:
         return _refused(
             f"peer protocol {hello.protocol_min}–{hello.protocol} does not overlap "

@@ -38,8 +38,8 @@ class Directory(NamedTuple):
 
     ``entries`` holds the name and packed Stat of changed children. A Stat is None if its znode is
     gone. A changed child is in ``names`` instead if the client may not read it, or if too many
-    children have changed. ``is_partial`` means that the client's roles cover only paths below the
-    znode, so ``names`` has only the children that lead to those paths.
+    children have changed. ``is_partial`` means that the client's roles cover paths below the znode
+    but not the znode, so ``names`` has only the children that lead to those paths.
     """
 
     path: str
@@ -72,7 +72,8 @@ class Changes:
         self._changed = yield from gather_steps(self._tree.reader, since, until)
 
     def gather_at_once(self, since: int | None) -> None:
-        """Read all changes after ``since`` in one step. None marks the changes as unknown."""
+        """Read all changes after ``since`` in one step. They are marked as unknown if ``since``
+        is None, or if they are too large or compacted."""
         self._changed = None if since is None else gather(self._tree.reader, since)
 
     def prepare(
@@ -171,7 +172,8 @@ def gather_steps(
     reader: TreeReader, since: int, until: int, step: int = 0
 ) -> Generator[None, None, Changed | None]:
     """The changes after ``since``, at least up to ``until``; None if there is too much to read or
-    they were compacted. Each step reads about ``step`` changes (0 means LOOK_A_STEP).
+    they were compacted. A step reads whole revisions until it has ``step`` changes (0 means
+    LOOK_A_STEP).
 
     A create or delete also changes the parent, whose child count the web UI shows.
     """
