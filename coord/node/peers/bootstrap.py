@@ -14,9 +14,9 @@ incarnation is not in the membership waits for the leader to add it as a learner
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored from a backup. Those servers dial the initial members, so an empty server first waits for
-such connections during a *discovery period*. Once it has heard from an existing cluster, it does
-not bootstrap another until it is restarted. A server configured as an observer or with
-``cluster.join`` does not bootstrap either.
+such connections during a *discovery period*. Once an existing cluster's hello has passed its
+identity and version checks, it does not bootstrap another until restarted. A server configured as
+an observer or with ``cluster.join`` does not bootstrap either.
 
 A *caller* is a server that has a cluster and dials the empty server. The caller's cluster may be
 the wrong one to join: a cluster keeps dialling a dead member's address, which may have been given
@@ -265,8 +265,8 @@ def _new_cluster(
     initial_members: Mapping[NodeId, Hello], initial: Sequence[InitialMember]
 ) -> NewCluster:
     # ``publish_client=False`` keeps client addresses out of /zookeeper/config. Older releases
-    # ignore the setting, and all initial members must compute the same membership, so it takes
-    # effect only if every initial member supports it.
+    # ignore the setting, and all initial members must compute the same membership, so this
+    # membership records it only if all support it.
     has_older = any(
         initial_members[member.id].feature_level < PUBLISHING_LEVEL for member in initial
     )

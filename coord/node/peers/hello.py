@@ -56,8 +56,8 @@ class Hello:
     """The sender's membership from its log or bootstrap. It has no members if none is known yet."""
     initial: bytes = b""
     """Digest of the configured initial members (``bootstrap.digest_of``). A server without a
-    cluster leaves it empty while it does not agree to a bootstrap. Its peers, even those of older
-    releases, then cannot bootstrap, because they require all digests to match."""
+    cluster leaves it empty while it does not agree to a bootstrap. Peers whose initial members
+    include it, even older releases, then cannot bootstrap, because all digests must match."""
     feature_level: int = 0
     version: str = ""
     peer: str = ""
@@ -72,7 +72,7 @@ class Hello:
     """Whether the sender is configured to let the znode /zookeeper/config list the members' client
     addresses."""
     upgrade_hold: bool = False
-    """Asks the leader to raise the feature level only on an operator's request."""
+    """Asks the leader to raise an existing cluster's feature level only if an operator asks."""
 
     def as_dict(self) -> dict[str, Any]:
         """The fields as ``PeerHandler.on_link_up`` receives them, with the membership unencoded."""

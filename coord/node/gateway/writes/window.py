@@ -119,9 +119,9 @@ class Window:
             is_small = cost <= LOST_BYTES_MAX and len(in_flight) < LOST_IN_FLIGHT_MAX
         else:
             is_small = cost <= SMALL_BYTES_MAX and len(in_flight) < EXEMPT_IN_FLIGHT_MAX
-        # A write must not overtake the unsent parts of its connection's previous write. So a write
-        # that follows a split write is never exempt. It then has to wait, because the split write
-        # fills the window.
+        # A write must not overtake the unsent parts of its connection's previous write. So if
+        # ``in_flight`` ends with a split write, this write is never exempt. It waits, because the
+        # split write fills the window.
         follows_parts = bool(in_flight) and len(in_flight[-1][2]) > COMMAND_BYTES_MAX
         if is_small and not is_its_turn and not follows_parts:
             return 0

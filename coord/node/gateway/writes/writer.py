@@ -1,6 +1,7 @@
 """Proposes each session's writes in order, and answers them once they are applied.
 
-A write that cannot be proposed yet waits in its connection's queue, ahead of later requests.
+A write that cannot be proposed yet waits in its connection's queue, ahead of later requests,
+although pings and admin requests can overtake it.
 """
 
 from __future__ import annotations
