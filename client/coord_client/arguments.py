@@ -50,8 +50,7 @@ def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
 def check_async_client(client: object) -> None:
     """Raise MisuseError if ``client`` is the blocking client. A mock of the asyncio client passes.
 
-    Without this check, blocking code could call a recipe's ``acquire()``, never await it, and hold
-    no lock.
+    Otherwise, blocking code could call a recipe's ``acquire()``, never await it, and hold no lock.
     """
     if hasattr(client, "__enter__") and not hasattr(client, "__aenter__"):
         raise MisuseError(
@@ -72,7 +71,7 @@ def check_callable(name: str, function: object) -> None:
 def check_function(
     name: str, function: object, *, is_awaited: bool = False, may_yield: bool = False
 ) -> None:
-    """Raise MisuseError if ``function`` is clearly unusable as a one-argument callback.
+    """Raise MisuseError unless ``function`` is usable as a callback with one argument.
 
     Without this check, the mistake might show up only in the log, when the callback is called.
     ``is_awaited`` allows an async function. ``may_yield`` allows a generator.

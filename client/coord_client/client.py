@@ -109,13 +109,13 @@ class Client:
     then end.
 
     Leaving the client's block normally waits up to ``stop_timeout_s`` for the *work*, which is the
-    code that runs under a lock or another :class:`Hold`. During that wait, a new ``acquire`` raises
-    ConnectionLostError, unless the caller runs under a hold or is closing the client. A thread's
-    wait for a watch, view or barrier can also raise that error. After the timeout, requests raise
-    MisuseError, except for cleanup such as releases and a job's ``ack``.
+    code that runs under a lock or another :class:`Hold`. After that timeout, requests raise
+    MisuseError, except for cleanup such as releases and a job's ``ack``. While the client is
+    closing, a new ``acquire`` raises ConnectionLostError, unless the caller runs under a hold or is
+    closing the client. A thread's wait for a watch, view or barrier can also raise that error.
 
-    If the program has its own SIGTERM handler, as a web server does, the client may not learn of
-    the shutdown until its block ends. Meanwhile, a cancelled recipe may leave calls running on
+    If the program has its own SIGTERM handler, as a web server does, the client learns of the
+    shutdown only when its block ends. Meanwhile, a cancelled recipe may leave calls running on
     other threads. These calls lose their hold after ``stop_timeout_s``. To keep the hold, leave the
     block before that timeout, or within 5 seconds (``stop_timeout_s``, if that is less) after the
     recipe ends.
@@ -300,9 +300,9 @@ class Client:
     async def close(self) -> None:
         """Close the session, which deletes its ephemeral znodes, and disconnect.
 
-        If the cluster is unreachable for about 2 seconds, the session is left to expire without an
-        error. If the call is cancelled, closing continues in the background. A call from another
-        event loop can raise MisuseError.
+        If the cluster is unreachable for about 2 seconds, the session is left to expire. If the
+        call is cancelled, closing continues in the background. The only possible error is
+        MisuseError, for a call from another event loop.
 
         A hold can outlast its block if the block left code running on other threads. ``close``
         first waits for that code, as leaving the client's ``async with`` block does.
@@ -533,7 +533,7 @@ class Client:
         return self._clock_ms
 
     def on_state(self, callback: Callable[[ConnectionState], None]) -> Callable[[], None]:
-        """Call ``callback`` on the event loop when the state changes.
+        """Call ``callback`` on the event loop at each state change.
 
         It must not block, and cannot be async. SUSPENDED is not reported while the session is being
         closed. Returns a function that unregisters the callback.
@@ -842,8 +842,8 @@ class Client:
     ) -> None:
         """Delete a znode. Raises NoNodeError, BadVersionError or NotEmptyError.
 
-        ``recursive`` first deletes its descendants in batches. That is not atomic, and it can also
-        delete descendants that are created concurrently.
+        ``recursive`` first deletes its descendants in batches. That is not atomic, and it also
+        deletes descendants that are created concurrently.
 
         :param path: The absolute path of the znode.
         :param version: The expected :attr:`Stat.version`, or -1 for any.
@@ -900,9 +900,8 @@ class Client:
     ) -> WatchStream:
         """Watch a znode and its child list or, with ``recursive``, its whole subtree.
 
-        The stream reports this client's later writes, and other writes once the watch is
-        registered. It omits ACL changes and unreadable znodes. With ``values``, it includes the
-        data; see :class:`WatchChange`.
+        The stream reports the writes sent after this call. It omits ACL changes and unreadable
+        znodes. With ``values``, it includes the data; see :class:`WatchChange`.
 
         Entering the stream's block waits until the server has registered the watch. If that takes
         longer than ``timeout_s`` (None: no limit), it closes the stream and raises

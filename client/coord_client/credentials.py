@@ -229,7 +229,7 @@ class RotatingCredentials(Credentials):
         super().__init__()
         self._source = source
         # Begin with the credentials that last worked. Falling back to them later may be impossible,
-        # because Client.start() waits for a fixed number of replies.
+        # because the number of credentials cannot change during Client.start().
         self.offer = source.working or tuple(source)
         self._is_faultless = True
         """Whether the present connection has accepted every credential so far."""

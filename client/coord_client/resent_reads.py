@@ -1,4 +1,4 @@
-"""Tries to hide the session's later writes from a resent get or exists (decision 0012). No I/O.
+"""Keeps a resent get or exists from seeing the session's later writes (decision 0012). No I/O.
 
 The server stores the result of a write, but not that of a read. If a connection ends after
 ``get(path), delete(path)``, the delete may be applied although the get has to be sent again, and
@@ -166,7 +166,7 @@ class ResentRead:
 
     def _own_changes(self) -> list[int]:
         """Return the revisions of the later writes that changed the znode before the server
-        answered the read. After NoAuthError, omit ``Set`` writes: they do not change the ACL."""
+        answered the read. After NoAuthError, omit ``Set`` writes: they cannot cause that error."""
         is_refused = self._present.code == NoAuthError.code
         return [
             reply.revision

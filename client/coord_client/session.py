@@ -71,8 +71,8 @@ from coord_client.settings import SessionSettings
 OUTPUT_BYTES: Final = 1 << 20
 """A soft limit per ``take_output``, so that encoded requests do not pile up at a slow socket."""
 REFUSALS_BEFORE_MOVING: Final = 4
-"""How many consecutive retry pauses for refused requests make the client switch hosts. A pause for
-OverloadedError counts, but does not trigger the switch."""
+"""The client switches hosts after this many consecutive refusals, unless the latest is
+OverloadedError. Refusals during a retry pause do not count."""
 BUSY_ATTACH_MS_MAX: Final = 8_000
 """The upper bound on a handshake's time limit when it is extended for a busy server."""
 ENDED_IDS_KEPT: Final = 64
@@ -208,7 +208,7 @@ class Session:
 
     @property
     def hold_until_ms(self) -> int:
-        """The time until which locks may rely on this session. It can be 0.
+        """The time until which this session's locks are safe. It can be 0.
 
         It is the send time of the last confirmed heartbeat + timeout × (1 − drift bound). With
         ``takeover_ms``, the time can move earlier when the connection closes. Compare it with the
@@ -231,7 +231,7 @@ class Session:
         self.is_closing = True
 
     def drop_holds(self) -> None:
-        """Treat the current locks as lost, because another cluster may grant them."""
+        """Treat all locks as lost until the next attach, because another cluster may grant them."""
         self._liveness.ended()
 
     def abandon(self, reason: str) -> None:
@@ -528,7 +528,7 @@ class Session:
         if self.on_denied is not None:
             self.on_denied(error)
         elif self.attaches:
-            # A certificate needs no Auth request, so record its refusal here.
+            # A certificate needs no Auth request, so ``_auth_answered`` never sees its refusal.
             self.login_refusal = str(error)
 
     def _auth_answered(self, reply: Reply) -> None:

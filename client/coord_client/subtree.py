@@ -178,10 +178,10 @@ async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> 
 
 
 async def walk(client: Tree, path: str, *, recursive: bool, values: bool) -> list[ListedNode]:
-    """List the znode at ``path`` and its children or, with ``recursive``, its descendants.
+    """List the znode at ``path`` and its children or, with ``recursive``, its whole subtree.
 
-    Unreadable subtrees are skipped. Entries may come from different revisions. Each is at least as
-    new as the session's earlier reads.
+    Entries may come from different revisions. Each is at least as new as the session's earlier
+    reads.
     """
     pages = walk_pages(client, path, recursive=recursive, values=values)
     return [node async for page in pages for node in page]

@@ -307,8 +307,8 @@ class SyncClient:
         """Close the session and disconnect, then wait up to 5 s for pending callbacks.
 
         Callbacks and signal handlers may call this. Does nothing in a forked child. A lock can
-        outlast its ``with`` block if the block left code running on other threads. ``close`` then
-        tells the client's lock holders to stop, and may return before the client closes.
+        outlast its ``with`` block if that left code running on other threads. ``close`` then tells
+        the client's lock holders to stop, and may return before the client closes.
         """
         if (background := self._background) is not None:
             if background.is_forked:
@@ -626,7 +626,7 @@ class SyncClient:
     ) -> SyncStream:
         """Watch a znode and its child list or, with ``recursive``, its whole subtree.
 
-        The stream starts before this client's later writes. It omits ACL changes and unreadable
+        The stream reports the writes sent after this call, but omits ACL changes and unreadable
         znodes. With ``values``, it includes the data. Close the stream when done (``with`` does).
 
         ``with stream`` waits until the server has registered the watch. If that takes longer than
@@ -650,8 +650,8 @@ class SyncClient:
     ) -> tuple[Listing, SyncStream]:
         """Return a listing and a stream of later changes. Raises NoNodeError.
 
-        The listing covers the znode and its children or, with ``recursive``, its descendants,
-        parents first. Above 10,000 znodes or 1 MiB it is read in pages, so an entry may be newer
+        The listing has the znode first, then its descendants (only its children without
+        ``recursive``). Above 10,000 znodes or 1 MiB it is read in pages, so an entry may be newer
         than the listing's revision. Applying the stream's changes in order corrects this.
 
         Close the stream when done.
@@ -727,9 +727,9 @@ class SyncClient:
         znode is known to be absent.
 
         To avoid outdated values, acquiring a lock or leadership waits up to 10 seconds for pending
-        updates to be decoded. Reading the configuration can also wait if a client operation has
-        ended since a pending update arrived. After a timeout, ``is_stale`` is True until decoding
-        has caught up.
+        updates to be decoded. Reading the configuration also waits if a client operation has ended
+        since a pending update arrived. After a timeout, ``is_stale`` is True until decoding has
+        caught up.
         """
         background, inner = self._started()
         # A child forked during the import could hang. lazy.module makes forks wait.
@@ -822,8 +822,8 @@ class SyncClient:
         """Describe an instance of service ``name``. Register it with ``with`` or ``start()``.
 
         Consumers reach it at ``address`` and ``port``, and select it by ``tags``. Some balancing
-        policies use its ``weight``. A ``backup`` is for consumers that find no usable regular
-        instance. Raises BadArgumentsError.
+        policies use its ``weight``. A ``backup`` is used only if no regular instance is available.
+        Raises BadArgumentsError.
         """
         background, inner = self._started()
         service = coord_client.Service(
@@ -859,7 +859,7 @@ class SyncClient:
     def catalog(
         self, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
     ) -> coord_client.sync_discovery.SyncCatalog:
-        """Create a view like :meth:`service_view` of the services under ``root``."""
+        """Create a view like :meth:`service_view` of all services under ``root``."""
         background, inner = self._started()
         catalog = coord_client.Catalog(inner, root=root, retain_s=retain_s)
         return coord_client.sync_discovery.SyncCatalog(
@@ -970,7 +970,7 @@ class SyncClient:
 class SyncTransaction(Operations):
     """Operations that are applied together, atomically.
 
-    A ``with`` block commits them unless it raises or a commit was attempted.
+    A ``with`` block commits them unless it raises or has tried a commit.
     """
 
     def __init__(self, client: SyncClient) -> None:
@@ -980,7 +980,7 @@ class SyncTransaction(Operations):
         self._inner = inner
 
     def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Apply all operations or none. Failures like a wrong version raise TransactionError."""
+        """Apply all operations. If one fails, applies none and raises TransactionError."""
         request = self.request()
 
         async def send(_: Client) -> list[Result]:

@@ -159,7 +159,7 @@ class SyncFollower(Generic[T, R]):
         Without ``revision``, wait for every write that was acknowledged before the call. Returns a
         cache's revision, a configuration's value or a view's state. A call from a callback does not
         wait for callbacks. Raises OperationTimeoutError or NoAuthError. A closed object raises
-        MisuseError or the login error that closed its client.
+        MisuseError or the client's fatal error.
         """
         started_s = time.monotonic()
         result = self._background.run(self._inner.wait_for(revision, timeout_s))
@@ -257,7 +257,7 @@ class SyncChildrenCache(SyncCache[ChildrenCache]):
         return self._inner.get(name)
 
     def children(self) -> dict[str, CachedNode]:
-        """Return the cached children at one revision, by name in sorted order."""
+        """Return all children at one revision, by name in sorted order."""
         return self._inner.children()
 
 

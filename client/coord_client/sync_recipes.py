@@ -257,7 +257,7 @@ class SyncElection(SyncLock):
     ``is_held`` is False: ``while not leadership.wait_lost(timeout_s=1): ...``.
 
     ``cancel()`` makes ``run`` and ``run_forever`` return. If ``work`` is running, ``is_held`` turns
-    False, and the candidate resigns once ``work`` has returned.
+    False, and the next leader is elected once ``work`` has returned.
     """
 
     _inner: LeaderElection

@@ -56,7 +56,7 @@ class SyncBarrier(Cancellable):
 
 
 class SyncDoubleBarrier(Cancellable):
-    """Admits ``parties`` participants together, and lets each wait until all have left.
+    """Admits ``parties`` participants together, and makes each wait until all have left.
 
     A ``with`` block enters and leaves. Each participant needs an object of its own.
     """
@@ -147,10 +147,10 @@ class SyncJob(SyncHold):
     ``with job`` acknowledges the item. If the block raises an Exception, the item is delivered
     again after the queue's backoff, or becomes a dead letter after its last attempt.
 
-    If a shutdown interrupts the block, the client tries to return the item without a backoff or a
-    counted attempt. The attempt still counts if this consumer gets the item again. The same applies
-    once ``is_held`` or ``wait_lost`` has reported a request to stop. Ending the block normally then
-    raises GuardError, so call :meth:`ack` in the block if the work is complete.
+    A shutdown that interrupts the block returns the item without a backoff. The attempt is not
+    counted, unless this consumer gets the item again. The same applies once ``is_held`` or
+    ``wait_lost`` has told the block to stop. Ending the block normally then raises GuardError, so
+    call :meth:`ack` in the block if the work is complete.
     """
 
     _inner: Job
@@ -245,7 +245,7 @@ class SyncWorkQueue(Cancellable):
     def dead_letters(
         self, limit: int | None = None, *, timeout_s: float | None = None
     ) -> list[DeadLetter]:
-        """Return the items set aside after their last attempt, oldest first; at most ``limit``."""
+        """Return the items that have used up their attempts, oldest first; at most ``limit``."""
         return self._background.run(self._inner.dead_letters(limit, timeout_s=timeout_s))
 
     def requeue(self, letter: DeadLetter, *, timeout_s: float | None = None) -> str:
@@ -306,7 +306,7 @@ class SyncPartitioner:
 
         Blocks until :meth:`stop` is called or the client closes. If ``work`` raises
         OperationTimeoutError, ConnectionLostError or OverloadedError, it is restarted. A CoordError
-        from ``work`` is ignored once ``is_held`` is False. The first other Exception propagates,
+        from ``work`` is ignored once ``is_held`` is False. Any other Exception propagates,
         or is logged if this member is already stopping.
 
         ``work`` runs on one thread per partition. A thread cannot be cancelled, so ``work`` must

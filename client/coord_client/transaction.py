@@ -196,8 +196,8 @@ class Operations:
 class Transaction(Operations):
     """A list of operations that :meth:`commit` applies atomically.
 
-    As a context manager it commits when the block ends, unless the block raised or a commit was
-    attempted.
+    As a context manager it commits when the block ends, unless the block raised or already
+    attempted a commit.
     """
 
     def __init__(
@@ -211,7 +211,7 @@ class Transaction(Operations):
         self.send = send
 
     async def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Apply all operations or none. Failures like a wrong version raise TransactionError."""
+        """Apply all operations. If one fails, applies none and raises TransactionError."""
         return self.committed(await self.send(self.request(), timeout_s))
 
     __enter__ = ASYNC_ONLY

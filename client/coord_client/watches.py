@@ -432,7 +432,7 @@ class ChangeFeed(Subscription):
 
     @property
     def revision(self) -> int:
-        """The revision up to which the watch's events have arrived."""
+        """The revision up to which every change has been buffered."""
         return 0 if self._resume is None else self._resume[1]
 
     @property
@@ -499,7 +499,7 @@ class WatchStream:
     reconnects, server failures and session expiry. Use ``async with``, or call :meth:`close` when
     done.
 
-    If the unread changes exceed 10,000 or 16 MiB, the stream pauses until all have been read.
+    If more than 10,000 changes or 16 MiB are unread, the stream pauses until all have been read.
 
     The stream receives a change before a znode read or write returns a result that reflects it.
     This is not guaranteed if the stream has paused, or if a listing replaces missed changes.

@@ -11,7 +11,7 @@ _M_ARENA_MAX: Final = -8
 
 
 def use_one_arena() -> None:
-    """Ask glibc to share freed memory between threads. Call it before the first thread starts.
+    """Let all threads reuse each other's freed memory. Call it before the first thread starts.
 
     By default, glibc gives threads separate memory pools (arenas). Large flushes of the store run
     on new threads, so they would add arenas.

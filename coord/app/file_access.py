@@ -110,8 +110,8 @@ def _owner(directory: Path, *, has_unit: bool) -> Account | None:
 
 
 def _paths(config: Config, *, is_written: bool) -> dict[Path, list[str]]:
-    """Map configured paths other than ``node.dir`` to their settings' keys. ``is_written`` chooses
-    between written and read-only paths."""
+    """Map the paths that the server writes (if ``is_written``) or only reads to their settings'
+    keys. ``node.dir`` is left out."""
     found: dict[Path, list[str]] = {}
     for key, option in OPTIONS.items():
         is_unused = key.startswith("tls.") and not config.tls.is_enabled

@@ -1,6 +1,6 @@
 """Periodically verifies the log, the tree and the snapshots in child processes.
 
-Without a scrub, damage to rarely read data could go unnoticed until the data is needed, and the
+Without a scrub, damage to rarely read data would be noticed only when the data is needed, and the
 other copies may be lost by then.
 
 The log and the tree are checked while the server uses them (``coord.store.datadir.verify_files
@@ -8,7 +8,7 @@ The log and the tree are checked while the server uses them (``coord.store.datad
 taken.
 
 The check of the tree holds a read transaction, which keeps LMDB from reusing pages. Writes can then
-enlarge the tree's file, which stays large afterwards. The check is therefore cancelled if the file
+enlarge the tree's file, and the file never shrinks. The check is therefore cancelled if the file
 grows too much.
 """
 

@@ -245,7 +245,7 @@ class _ClusterLog:
             cause = "its connection closed" if peer.was_linked else "cannot connect to it"
             peer.lost.update(now_ms, cause, 0 if peer.was_linked else STARTUP_MS, peer=peer_id)
         elif progress is None and peer.lost.logged_cause == _SILENT:
-            peer.lost.forget()  # Detecting silence needs a leader's progress data.
+            peer.lost.forget()  # Only a leader can see a peer's silence end.
         elif peer_id not in self._faulty:  # LinkLog reports failing connections.
             if not peer.was_linked and not peer.lost.logged_cause:
                 peer.lost.forget()  # Waiting for the peer to start does not count as silence.

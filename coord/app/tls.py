@@ -309,8 +309,8 @@ class ServerTls:
     async def reload(self) -> None:
         """Use changed files, or report why they cannot be used.
 
-        The revocation list file is reread even if the certificates fail to load, so that they do
-        not delay its revocations.
+        Certificates and revocation lists reload independently, because a faulty certificate must
+        not delay a revocation.
         """
         problems, before = [], self._credentials
         for reload, outcome in (

@@ -252,7 +252,7 @@ def raft_config(config: Config, store: MemberStore) -> RaftConfig:
 def with_secrets(config: Config) -> Config:
     """Return ``config`` with the superuser digest read from its file. Raises ConfigError, which
     never quotes a secret."""
-    make_kerberos(config)  # Fail early if the keytab is unusable.
+    make_kerberos(config)  # Only checks the keytab, which each login reads again.
     file = config.zookeeper.super_digest_file
     if not file:
         return config

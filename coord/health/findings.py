@@ -35,9 +35,9 @@ Fact = str | LinkFault | Waiting
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """A cluster's health. It is ``serving`` if the replies show one cluster, whose leader seems
-    able to commit. ``healthy`` is stricter: for example, a member that is down or behind rules it
-    out."""
+    """A cluster's health. It is ``serving`` if the replies show one cluster, whose leader can
+    commit. To be ``healthy``, it also needs, among other things, every member to follow the leader,
+    be caught up and accept new clients."""
 
     serving: bool
     healthy: bool

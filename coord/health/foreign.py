@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final
 
 REMEMBERED_S: Final = 15.0
-"""How long a server of another cluster is remembered. Each new handshake with it renews the record,
-and a refused link is redialled within a few seconds."""
+"""How long a server of another cluster is remembered. While it runs, a new handshake renews the
+record every few seconds."""
 SIGHTINGS_MAX: Final = 64
 
 

@@ -116,7 +116,7 @@ def link_remedies(faults: Sequence[LinkFault]) -> list[str]:
 def advice_to_start(servers: Sequence[int], views: Sequence[NodeView], needed: int = 0) -> str:
     """Advise starting ``servers``, or any ``needed`` of them.
 
-    A refused connection suggests that a server is stopped, but a timeout may be a network fault.
+    Only a refused connection shows that a server is stopped. A timeout may be a network fault.
     """
     some = f"any {needed} of " if 0 < needed < len(servers) else ""
     start = f"start {some}{servers_listed(servers)}"

@@ -37,7 +37,7 @@ class LoopbackOperators(TypedDict):
     clients: dict[str, int]
     """The number of application sessions by address. Only the busiest addresses are listed."""
     is_private: bool
-    """Whether the configured client and peer addresses are written as loopback addresses."""
+    """Whether the client and peer ports listen only on loopback."""
 
 
 class Expiring(TypedDict):

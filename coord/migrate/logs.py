@@ -27,9 +27,9 @@ _BOUNDARY: Final = _END + bytes(4)
 
 
 def transactions(path: Path, reporter: Reporter) -> Iterator[bytes]:
-    """Yield the encoded transactions. Raises CorruptionError, OSError.
+    """The encoded transactions. Raises CorruptionError, OSError.
 
-    An incomplete last record, which a crash can leave, is skipped, as ZooKeeper does.
+    An incomplete last record is skipped, as ZooKeeper does: it was never acknowledged.
     """
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)

@@ -1,6 +1,6 @@
 """Creates the staged znodes on running servers, with data, ACLs, versions and sequence counters.
 
-Times and zxids are not copied, because a client cannot set them.
+A client cannot set times or zxids.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ def push(
 ) -> Pushed:
     """Create the subtree, its quotas and its missing ancestors.
 
-    Tries to reproduce versions by repeated writes, skipping any that need more than ``writes_max``.
-    Raises NodeExistsError if the target's ``scope.root`` is not empty. On failure, tries to delete
-    the partial copy, so that the command can be repeated.
+    Each version is reproduced by repeated writes, unless it needs more than ``writes_max``. Raises
+    NodeExistsError if the target's ``scope.root`` is not empty. On failure, tries to delete the
+    partial copy, so that the command can be repeated.
     """
     root = staging.get(scope.root)
     assert root is not None, "the caller has checked the source"

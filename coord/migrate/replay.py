@@ -112,7 +112,7 @@ def _require_replaced(skipped: dict[int, Path], digest: digests.Digest | None) -
 
     A server that catches up by snapshot does not log that snapshot's transactions. If the missing
     transactions are the last of an epoch, the log shows no gap. The log must therefore contain each
-    damaged snapshot's zxid. An election's zxid (counter 0) is not logged, so a snapshot with such a
+    damaged snapshot's zxid. No transaction has a zxid whose counter is 0, so a snapshot with such a
     zxid needs a later digest as proof instead.
     """
     for zxid, path in skipped.items():

@@ -1,6 +1,6 @@
-"""Reads the non-ephemeral znodes of running servers into the staging table.
+"""Reads the persistent znodes of running servers into the staging table.
 
-A scan compares Stats with the table and fetches only the znodes that changed. Watches could
+A scan compares every znode's Stat with the table and fetches only those that changed. Watches could
 not replace scans: they do not report ACL changes, and ZooKeeper 3.5 has no recursive ones. The
 table is a consistent copy if the last scan found no change, or if the source committed nothing
 during that scan.

@@ -104,7 +104,7 @@ def read_snapshot(path: Path, staging: Staging, reporter: Reporter) -> digests.D
 
 
 def read_export(path: Path, is_wanted: Callable[[bytes], bool], reporter: Reporter) -> list[Znode]:
-    """Verify an export's checksum, and return the znodes whose paths are wanted.
+    """Check every byte of an export, and return the znodes whose paths are wanted.
 
     Raises CorruptionError, OSError. A snapshot with sessions or a digest is refused: ZooKeeper
     may have written it while the tree was changing, so it is reliable only together with the log.

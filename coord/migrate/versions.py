@@ -49,7 +49,7 @@ class NotKept(NamedTuple):
 
 def _data_writes(znode: Znode, version: int) -> Writes:
     """Yield the writes that raise a data version. Most set an empty value, which is cheap. Each
-    multi ends with the real value, so that the znode is not left empty. Encoded values larger
+    multi ends with the real value, so that readers see no empty value. Encoded values larger
     than MULTI_BYTES are the exception: only the final write sets them."""
     path, value = packed_buffer(znode.path), packed_data(znode.data)
     empty = path + packed_data(b"")

@@ -247,8 +247,7 @@ class Accounts:
         return scope
 
     def _user(self, proven: tuple[Identity, ...]) -> User | None:
-        """The user that logged in; None if it is gone or its password, token or certificate is
-        revoked."""
+        """The user that logged in, unless it or its credential has been revoked since."""
         name = value_of(USER, proven)
         method, _, credential = value_of(PROOF, proven).partition(":")
         user = self.users.get(name)

@@ -447,8 +447,8 @@ def may_see_clients(who: Who) -> bool:
 
 
 def may(tree: TreeView, path: str, wanted: int, who: Who) -> bool:
-    """Whether roles and the current ACL allow any of ``wanted``. A missing znode counts as
-    having the open ACL."""
+    """Whether roles and the current ACL allow any of ``wanted``. Only roles protect a missing
+    znode."""
     found = tree.acl(path)
     return allows(path, OPEN if found is None else found[0], wanted, who)
 
@@ -574,7 +574,7 @@ class HistoryAccess:
         packed = event.change.acl
         if packed:
             return allows(event.path, unpack(packed), READ, who)
-        for scheme, scope in who:  # ``role_allows``, inlined for speed.
+        for scheme, scope in who:  # ``role_allows``, inlined: this runs for every watcher.
             if scheme == SCOPE:
                 return bool(_granted(scope, event.path) & READ)
         return True
@@ -611,7 +611,7 @@ def visible_error(acl_of: Callable[[str], tuple[Acl, ...] | None], message: str,
     """Return a failed write's message, hiding numbers such as the znode's version if the caller may
     not read the znode.
 
-    Hiding them in the state machine would change stored messages, which must match on all replicas.
+    The state machine cannot hide them: its messages are stored, and must be equal on every replica.
     """
     # A message with numbers to hide quotes just one path, so it is never this long.
     if len(message) > 2 * PATH_BYTES_MAX:
@@ -649,7 +649,7 @@ def quota_target(operation: object) -> str | None:
 def check_quota_write(tree: Callable[[], TreeView], operation: object, who: Who) -> Iterator[None]:
     """Raise NoAuthError unless the caller may change this quota. Yields between slices of work.
 
-    A quota restricts writes in its subtree, so setting it needs ADMIN on all znodes there. Removing
+    A quota restricts every znode of its subtree, so setting it needs ADMIN on all of them. Removing
     a quota needs ADMIN only on the subtree's root. If that root does not exist, the caller needs
     CREATE or ADMIN on its nearest existing ancestor. Roles must allow ADMIN on the root either way.
     """

@@ -108,7 +108,7 @@ capture group supplies ``Fault.subject``."""
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A message for people, and its cause for programs. ``Fault()`` means no known fault."""
+    """A message for people, and its cause for programs. ``Fault()`` means that nothing is wrong."""
 
     text: str = ""
     cause: Cause = Cause.NONE

@@ -4,8 +4,8 @@ An entry's payload is ``stamp ‖ msgpack([kind, session, generation, seq, acked
 The leader adds the stamp: wall_ms and log_ms as unsigned 64-bit integers. The proposing server
 encodes the rest.
 
-``who`` lists the (scheme, id) pairs that authorize a write. It is None for world:anyone and for the
-internal kinds below. Commands without a session have session = generation = seq = 0. Null data is
+``who`` lists the caller's authenticated (scheme, id) pairs, or is None for world:anyone and in
+internal commands. Commands without a session have session = generation = seq = 0. Null data is
 encoded as None.
 """
 
@@ -211,8 +211,8 @@ def expire_session(session: int, generation: int, reason: dict[str, Any]) -> byt
 
 
 def reap_node(path: str, mzxid: int, pzxid: int) -> bytes:
-    """Delete a TTL or container znode if it is due and its mzxid and pzxid are still those that
-    the leader saw."""
+    """Delete a TTL or container znode, unless its data or children changed after the leader
+    checked it."""
     return _pack((REAP_NODE, 0, 0, 0, 0, None, path, mzxid, pzxid))
 
 

@@ -32,8 +32,8 @@ class Ending:
         self._background.submit(partial(self._work.stop, threading.main_thread(), is_closing=False))
 
     def stop(self, error: BaseException | None = None) -> None:
-        """Tell all work to stop. Afterwards, only running work and the thread that last called this
-        may acquire locks or jobs."""
+        """Tell all work to stop. Afterwards, only this thread and work that is already running may
+        acquire locks or jobs."""
         if not self._background.is_forked:
             begin = partial(self._work.begin_close, threading.current_thread(), error)
             self._background.read_or(partial(begin, is_exit=processes.is_exiting()), None)
@@ -45,7 +45,7 @@ class Ending:
 
     def must_stay(self) -> bool:
         """Whether an explicit close must first wait for work. Normally only work that has outlived
-        its ``with`` block counts. During the cleanup at exit, other running work counts too."""
+        its ``with`` block counts. During the cleanup at exit, any running work counts."""
         return bool(self._running()) if is_teardown.get() else self._work.has_abandoned()
 
     def leave_block(self, error: BaseException | None) -> None:

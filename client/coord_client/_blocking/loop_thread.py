@@ -180,8 +180,8 @@ class Background:
         with contextlib.ExitStack() as stack:
             stack.enter_context(own_hub(self._library))
             try:
-                # The default loop of Windows waits without yielding to other greenlets, so with
-                # eventlet, closing the client would hang.
+                # The default loop of Windows never yields to other greenlets, so with eventlet,
+                # closing the client would hang.
                 is_green_windows = sys.platform == "win32" and self._library is not None
                 loop = asyncio.SelectorEventLoop() if is_green_windows else asyncio.new_event_loop()
             except Exception as error:  # noqa: BLE001

@@ -68,8 +68,8 @@ class Copies:
     ) -> None:
         """Register the copy that ``task`` maintains, until that task ends.
 
-        ``wait_current`` returns once the copy reflects the replies received before it was called.
-        It also ends if the copy fails or is closed, and may give up on a slow decoder. It must not
+        ``wait_current`` returns once the copy reflects every reply that the client has received. It
+        also ends if the copy fails or is closed, and may give up on a slow decoder. It must not
         yield to the event loop if there is nothing to wait for.
         """
         self._all[task] = what, wait_current

@@ -10,7 +10,7 @@ up, the goals are, by priority:
      hold for as long as the process seems to be shutting down (see ``_stays``).
   3. The hold passes on as soon as the work has ended.
 
-A :class:`Work` is in one of these states, and moves down the list:
+A :class:`Work` is in one of these states, and only ever moves down the list:
 
   new        It has no ``owner``. ``adopt`` makes it running.
   running    It is in a WorkTable. ``expect_end`` makes it stopping. ``leave`` makes it abandoned if
@@ -23,8 +23,8 @@ A :class:`Work` is in one of these states, and moves down the list:
              ``_stays`` for a shutdown. The owner's block does not wait for this, but a recipe
              may, in ``wait_own_calls``.
   releasing  ``is_left`` is set but not ``is_abandoned``, so the hold can be released.
-  ended      ``remove`` has taken it out of the table, and it has no ``owner`` again. A loss, an
-             explicit release or ``clear`` can skip the states in between.
+  ended      ``remove`` has taken it out of the table, and it has no ``owner`` again. An explicit
+             release or ``clear`` can skip the states in between.
 
 The :class:`WorkTable` uses the client's event loop, for the blocking client too. A timer polls
 the work, because the end of a thread cannot be awaited, and a program may cancel all tasks.
@@ -121,7 +121,7 @@ async def wait_despite_cancellation(is_done: Callable[[], bool]) -> None:
 
 
 async def finish(task: asyncio.Future[T], on_cancel: Callable[[], object] = lambda: None) -> T:
-    """Wait for ``task``. If the caller is cancelled, that is raised once ``task`` is done."""
+    """Wait for ``task``. Cancellation of the caller takes effect only when ``task`` is done."""
     cancelled: asyncio.CancelledError | None = None
     while not task.done():
         try:
@@ -195,8 +195,8 @@ class Work:
         """The pool threads that the work was awaiting, without ``run_in_executor``, when an
         exception ended it."""
         self.cancellations = 0
-        """The owner task's ``cancelling()`` count when it became the owner. The task may have
-        ignored those cancellations, so they do not show that the work was cancelled."""
+        """The owner task's ``cancelling()`` count when the work began. The task may have ignored
+        those cancellations, so ``is_cancelled`` counts only later ones."""
         self.calls: set[ExecutorCall] = set()
         self.release: asyncio.Task[None] | None = None
         self._callbacks: list[Callable[[], object]] = []
@@ -341,7 +341,7 @@ class Stoppable(Protocol):
 
 
 class WorkTable:
-    """Tracks the work that runs under one client's holds."""
+    """The work under all holds of one client."""
 
     def __init__(self, stop_timeout_s: float) -> None:
         self.stop_timeout_s: Final = stop_timeout_s
@@ -411,7 +411,7 @@ class WorkTable:
     def adopt(self, work: Work, hold: Stoppable) -> None:
         work.owner = owner = _current_owner()
         if self.is_stopping and owner is not self._stopper:
-            # The client is stopping, and the owner might check only this new hold.
+            # The older holds were told to stop, but the owner might check only this new hold.
             hold.tell_to_stop()
         work.is_inside = _client_block.get() >= self._block
         work.cancellations = owner.cancelling() if isinstance(owner, asyncio.Task) else 0

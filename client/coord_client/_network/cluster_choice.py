@@ -18,8 +18,7 @@ from coord_client.hosts import Host
 from coord_client.retry import BACKOFF_MS_MAX
 
 IDENTIFY: Final = Admin(STATUS, {})
-"""The request for a server's cluster id. Older servers must answer it too, and it must need no
-session and no quorum."""
+"""The request for a server's cluster id. In every release, it needs no session and no quorum."""
 
 SWITCH_MS: Final = 2 * BACKOFF_MS_MAX
 """The minimum delay between suspecting that a cluster was replaced and leaving it. The delay

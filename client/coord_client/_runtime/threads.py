@@ -103,7 +103,7 @@ def prepare_call(function: Callable[[], T]) -> tuple[Callable[[], None], asyncio
             report(future.set_exception, RuntimeError(f"the function raised {error!r}"))
         except Exception as error:  # noqa: BLE001
             report(future.set_exception, error)
-        except BaseException:  # In a future, SystemExit could stop the loop.
+        except BaseException:  # SystemExit ends only this thread.
             report(future.cancel)
             raise
 

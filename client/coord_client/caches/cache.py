@@ -238,8 +238,8 @@ class Cache:
     async def wait_current(self) -> None:
         """Wait until the cache has caught up, has failed to load or is closed.
 
-        A server sends a watch's events before a read or write result that reflects them. A cache
-        that is not stale is therefore as recent as those results, and needs no sync.
+        A server sends a watch's events before any reply that reflects them. A cache that is not
+        stale is therefore as recent as every reply received, and needs no sync.
 
         :meta private:
         """
@@ -302,7 +302,7 @@ class Cache:
             return
         # Consume events during the sync, because the server replays all missed events before it
         # replies. If the events filled the buffer, the watch would pause and need another replay
-        # and sync. Under heavy writes, the cache might then never catch up.
+        # and sync. Under heavy writes, the cache would then never catch up.
         syncing = asyncio.ensure_future(self._sync(feed))
         syncing.add_done_callback(lambda _: feed.wake())
         try:
@@ -436,13 +436,13 @@ class ChildrenCache(Cache):
             return self._contents.get(join(self.path, name))
 
     def children(self) -> dict[str, CachedNode]:
-        """Return the cached children at one revision, by name in sorted order."""
+        """Return all children at one revision, by name in sorted order."""
         snapshot = self.snapshot()
         return {name: snapshot[join(self.path, name)] for name in snapshot.children(self.path)}
 
 
 class TreeCache(Cache):
-    """A local copy of a znode and its descendants.
+    """A local copy of a znode and all its descendants.
 
     :param client: The client whose session is used.
     :param path: The absolute path of the znode.

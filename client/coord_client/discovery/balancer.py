@@ -134,7 +134,7 @@ class Balancer:
                 tried = {instance.id for instance in exclude}
                 usable = _best([it for it in self._healthy if it.instance.id not in tried], now_s)
             else:
-                # A retry with ``exclude`` must not advance ``_turns``, or it would use up the
+                # Only a first attempt advances ``_turns``. Otherwise a retry would use up the
                 # turn of the instance that follows a failing one.
                 self._turns += 1
             if not usable:

@@ -45,7 +45,7 @@ class Service:
         the port.
     :param weight: The instance's relative share of the requests, from 1 to 256.
     :param tags: Labels by which consumers select instances.
-    :param backup: Whether the instance is a fallback for the regular instances.
+    :param backup: Whether the instance is used only when no regular instance is available.
     :param healthy: Whether the instance is able to serve requests.
     :param root: The znode under which services are registered.
     :param acl: The ACL of new znodes. By default an instance inherits its service's ACL.
@@ -154,7 +154,7 @@ class Service:
 
         :param weight: The instance's relative share of the requests, from 1 to 256.
         :param tags: Labels by which consumers select instances.
-        :param backup: Whether the instance is a fallback for the regular instances.
+        :param backup: Whether the instance is used only when no regular instance is available.
         :param meta: Key-value metadata, such as a version or a zone.
         :param timeout_s: The time limit in seconds. None means the client's default.
         """
@@ -248,7 +248,7 @@ async def drain(
 ) -> None:
     """Drain an instance until :func:`undrain`, even if it restarts or has not registered yet.
 
-    ``@HOST:PORT`` instead of an id drains the service's instances at that address.
+    ``@HOST:PORT`` instead of an id drains every instance with that address.
     Raises NoNodeError if the service does not exist.
 
     :param client: The client whose session is used.

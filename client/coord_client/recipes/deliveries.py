@@ -122,9 +122,9 @@ class Deliveries:
     async def _check_no_backoff(self, item: str) -> None:
         """Raise CompareError if the item has a backoff, or a claim that could end in one.
 
-        The attempt count that the caller read may belong to a delivery that began after ``claims``
-        was listed. If that listing showed a backoff, deleting the backoff would fail and so reveal
-        the delivery. Otherwise a new listing is needed.
+        The count that was just read may belong to a delivery that began after ``claims`` was
+        listed. If that listing showed a backoff, the attempt to delete it reveals such a delivery.
+        Otherwise only a new listing does.
         """
         claims = Claims(await self.queue.client.children(self.queue / "claims", timeout_s=math.inf))
         if item in claims.held or item in claims.backoffs:

@@ -136,7 +136,7 @@ class Directory:
         before: Iterable[rq.Operation] = (),
         undo: Callable[[Created], Awaitable[None]] | None = None,
     ) -> AsyncIterator[Created]:
-        """Create an ephemeral znode, and try to delete it if the block fails.
+        """Create an ephemeral znode that is kept only if the block succeeds.
 
         After an error or cancellation, a background task waits for the create's outcome and deletes
         the znode. ``undo`` is called first, to revert the operations in ``before``.

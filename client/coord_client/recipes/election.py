@@ -40,9 +40,9 @@ _AT_ONCE_MS: Final = 100
 class LeaderElection(Lock):
     """Elects one leader: ``async with LeaderElection(client, path, "web-1") as leadership``.
 
-    Entering waits until this candidate is elected, and leaving resigns. Leadership can survive
+    Entering waits until this candidate is elected, and leaving resigns. Leadership survives
     reconnects, server failures and Raft leader changes. It is lost when the session ends or, by the
-    local clock, may have expired, and when someone deletes or overwrites the ``holder`` znode.
+    local clock, may have expired, and when someone deletes or changes the leader's znode.
 
     A loss does not cancel the ``async with`` block. Use :meth:`run_forever` for that.
 

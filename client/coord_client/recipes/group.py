@@ -201,7 +201,7 @@ class Membership:
         restore: bool = False,  # noqa: ARG002
         prepare: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """``prepare`` creates the group's znode. ``restore`` is ignored."""
+        """``prepare`` creates the group's znode. ``restore`` is ignored: every member rejoins."""
         self._claim = prepare or partial(claim, client, parent_of(path), Group.KIND, acl)
         self._acl = acl
         self._client = client

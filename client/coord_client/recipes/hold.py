@@ -272,7 +272,7 @@ class Hold(Held):
 
     @property
     def parts(self) -> tuple[Hold, ...]:
-        """A tuple containing this hold.
+        """Only this hold.
 
         :meta private:
         """
@@ -386,7 +386,7 @@ class Hold(Held):
         self._changed.set()
 
     def tell_to_stop(self) -> None:
-        """Revoke the hold, and start the work's ``stop_timeout_s`` countdown.
+        """Revoke the hold, and warn unless it is released soon.
 
         :meta private:
         """

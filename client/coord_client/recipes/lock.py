@@ -188,9 +188,8 @@ class Lock(BaseLock[Hold]):
     ) -> None:
         """``acl`` applies to every znode that the lock creates.
 
-        By default, if the servers support inherited ACLs, the ephemeral znodes inherit the ACL of
-        ``path``, and a missing ``path`` gets the client's ``default_acl`` or else an ACL derived
-        from its nearest existing ancestor's.
+        By default the ephemeral znodes inherit the ACL of ``path``. A missing ``path`` gets the
+        client's ``default_acl``, or else an ACL derived from that of its nearest existing ancestor.
         """
         super().__init__(client, path)
         self._data = data

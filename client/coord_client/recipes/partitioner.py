@@ -405,7 +405,7 @@ class Partitioner:
         sequel = f", starting it again in {pause_s:.1f} s"
         if _is_cancelled() or self._is_closed():
             sequel = " while stopping"
-        # Moving the partition is unlikely to help if the cause is an outage of the cluster.
+        # An outage of the cluster affects every member, so moving the partition would not help.
         elif not isinstance(error, _OUTAGE) and (offer_s := self._offers.count_failure(name)):
             sequel = f", offering it to the other members for {offer_s} s"
         text = "the work for the partition %s of %s failed%s: %r"

@@ -68,7 +68,7 @@ class Scheduler:
         schedule goes on, except in a shutdown. None means no limit.
     :param drain_s: How long a graceful stop lets a run continue before telling it to stop. The
         client's ``stop_timeout_s`` begins after that. A run that outlasts ``drain_s`` counts as
-        ``stopped`` even if it succeeds. ``drain_s`` does not apply to locks that the run takes.
+        ``stopped`` however it ends. ``drain_s`` does not apply to locks that the run takes.
     :param keep: The number of history entries, at most 1,000.
     :param acl: The ACL of the recipe's znodes. By default they copy the ACL of its path.
     """
@@ -126,8 +126,8 @@ class Scheduler:
         """Call ``work(run)`` for each run this process gets, until cancelled or the client closes.
 
         ``work`` is cancelled if its hold is lost. Its exceptions are normally logged and recorded,
-        and the schedule goes on. A run is never retried. The call continues through outages, but
-        raises errors that rule out scheduling, such as NoAuthError and ForeignPathError.
+        and the schedule goes on. A run is never retried. Only errors that rule out scheduling are
+        raised, such as NoAuthError and ForeignPathError.
         """
         check_function("work", work, is_awaited=True)
         settings = self._settings(execute=partial(self._execute, work))

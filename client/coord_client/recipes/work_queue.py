@@ -91,9 +91,10 @@ class Job(Hold):
     A shutdown normally returns the item at once and does not count as an attempt.
 
     The item is returned without a backoff if the block ends after ``is_held`` or ``wait_lost`` has
-    reported a request to stop. The consumer tries to leave that attempt uncounted, but counts it if
-    it gets the item again. If such a block ends without an exception, GuardError is raised. To
-    avoid that, call :meth:`ack` in the block if the work is complete.
+    reported a request to stop. That attempt is not counted unless this consumer gets the item
+    again. If such a block ends without an exception, GuardError is raised.
+
+    Call :meth:`ack` in the block if the work is complete although it was told to stop.
     """
 
     __enter__ = ASYNC_ONLY
@@ -248,8 +249,8 @@ class Job(Hold):
     async def _wait_signal(self) -> None:
         """Wait briefly for a shutdown signal, so that a failure caused by it is not counted.
 
-        systemd and terminals can signal a program's subprocesses too. A job can therefore fail
-        because its subprocess has died, just before the program handles its own signal.
+        systemd and terminals signal all processes of a program. A job can therefore fail because
+        its subprocess has died, just before the program handles its own signal.
         """
         try:
             if self._delivery.is_limited and not (self._is_interrupted or self._is_settled):
@@ -296,7 +297,7 @@ class WorkQueue:
         max_attempts: int | None = None,
         backoff_s: float = BACKOFF_S,
     ) -> None:
-        """Each consumer uses its own ``max_attempts`` and ``backoff_s``."""
+        """``max_attempts`` and ``backoff_s`` apply to this consumer only."""
         if max_attempts is not None:
             checked_int("max_attempts", max_attempts, 1)
         _check_delay(backoff_s, "backoff_s")
@@ -306,7 +307,7 @@ class WorkQueue:
         self._time_ms = 0
         """The latest reading of the cluster's clock."""
         self._offset_ms = math.inf
-        """How far the cluster's clock was ahead of the client's at the latest reading, at most."""
+        """How far the cluster's clock is ahead of the client's, at most."""
 
     def __repr__(self) -> str:
         return repr_of(self, self._dir.path)
@@ -340,8 +341,8 @@ class WorkQueue:
     async def get(self, timeout_s: float | None = None) -> Job:
         """Wait for an item. Raises OperationTimeoutError after ``timeout_s`` (None: no limit).
 
-        With ``timeout_s=0``, a connected client tries to take an available item. That can time out
-        while it is loading a cache, configuration or group view.
+        With ``timeout_s=0``, a connected client takes an available item, unless it is still loading
+        a cache, configuration or group view.
         """
         is_try = timeout_s == 0 and self._client.state is ConnectionState.CONNECTED
         with naming_copies(f"get from {self._dir.path}", is_brief=is_try):
@@ -375,7 +376,7 @@ class WorkQueue:
     async def dead_letters(
         self, limit: int | None = None, *, timeout_s: float | None = None
     ) -> list[DeadLetter]:
-        """Return up to ``limit`` dead letters, oldest first."""
+        """Return the items that have used up their attempts, oldest first; at most ``limit``."""
         if limit is not None:
             checked_int("limit", limit, 0)
         async with self._dir.timeout("dead letters of", timeout_s):

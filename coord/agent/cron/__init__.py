@@ -1,1 +1,1 @@
-"""Execute each run of a scheduled command on the host that claims it, and record the results."""
+"""Execute each run of a scheduled command on at most one host, and record the results."""

@@ -20,7 +20,7 @@ from dns.renderer import ADDITIONAL, ANSWER, AUTHORITY, Renderer
 from coord.agent.dns.zone import Record, Zone
 
 UDP_BYTES_MAX: Final = 65_507
-"""The largest UDP reply. It is this high because HAProxy does not fall back to TCP."""
+"""The largest UDP reply. It is this high because HAProxy never retries over TCP."""
 QUERY_BYTES_MAX: Final = 4_096
 
 _HEADER: Final = struct.Struct("!6H")

@@ -1,7 +1,7 @@
 """Ephemeral znodes by which a candidate tells the others about itself.
 
 A marker is named ``session-ID-KIND`` and lies beside the queue. It cannot be part of the
-candidate's own znode, because older releases read that znode's whole data as the identity.
+candidate's own znode, whose data every coord version reads as the identity and nothing else.
 """
 
 from __future__ import annotations

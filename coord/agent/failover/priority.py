@@ -1,8 +1,7 @@
 """Priorities on top of a first-come, first-served queue.
 
-The queue is shared with releases that lack priorities, so a priority takes effect through
-handovers. For example, a resigning leader hands over to the best candidate, and a standby preempts
-by requesting a handover.
+All coord versions share the queue. A priority takes effect only through handovers: a resigning
+leader normally hands over to the best candidate, and a standby preempts by requesting a handover.
 """
 
 from __future__ import annotations

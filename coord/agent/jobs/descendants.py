@@ -60,7 +60,7 @@ def reap(options: int = 0) -> list[tuple[int, int]]:
 
 
 def find() -> list[Process]:
-    """List the descendants, parents first. The scan may miss some while processes fork or exit."""
+    """All descendants, parents first. A process that is forked meanwhile may be missing."""
     children: dict[int, list[Process]] = {}
     for pid in _pids():
         if process := _read(pid):

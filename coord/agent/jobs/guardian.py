@@ -4,8 +4,8 @@
 
 The guardian starts the job and enforces a lease that ``coord`` renews, so the job ends in time even
 if ``coord`` is stopped. If ``coord`` or a helper dies, one of the others kills the job. On Linux,
-the helpers are normally subreapers without unrelated children, so they can kill the job by killing
-their descendants. Each has its own process group and blocks most signals.
+the helpers are normally subreapers without other children, so all their descendants belong to the
+job. Each has its own process group and blocks most signals.
 
 ``coord`` and the guardian exchange JSON arrays, one per line, over a socket:
 
@@ -46,7 +46,7 @@ _TO_GROUP: Final = frozenset(
     for name in ("HUP", "INT", "QUIT", "TERM", "TSTP", "TTIN", "CONT", "WINCH")
 )
 """These signals are forwarded to the job's whole process group, as a shell or terminal would send
-them. Other forwarded signals go to its main process."""
+them. Others go to its main process."""
 
 _MONOTONIC: Final = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_MONOTONIC
 """macOS needs the raw clock, which advances during system suspend and never steps backwards."""
@@ -68,7 +68,7 @@ class Launch(NamedTuple):
 
 
 def now() -> float:
-    """The lease clock of coord and its helpers. On Linux and macOS, it counts system suspend."""
+    """The lease clock. All processes share it, and it advances while the machine is suspended."""
     return time.clock_gettime(_CLOCK)
 
 
@@ -335,7 +335,7 @@ def _guard(channel: _Channel, backup: int) -> None:
 
 
 def main() -> None:
-    """Run both helpers. The parent blocks catchable signals and passes the socket's descriptor."""
+    """Run both helpers. The caller blocks all signals and passes the socket's descriptor."""
     channel = _Channel(int(sys.argv[1]))
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     is_subreaper = descendants.set_subreaper(enabled=True)

@@ -38,8 +38,9 @@ class Job:
     """A command and its descendants (its process group, if they cannot be tracked). By default, it
     has no controlling terminal or standard input.
 
-    ``remaining_s`` returns the seconds until the job's lock could expire. SIGTERM is sent when that
-    falls to ``grace_s``. ``on_survivors`` gets PIDs of processes that SIGKILL does not end.
+    ``remaining_s`` returns for how many more seconds the job's lock is certain to be held. SIGTERM
+    is sent when that falls to ``grace_s``. ``on_survivors`` gets PIDs of processes that SIGKILL
+    does not end.
     """
 
     def __init__(

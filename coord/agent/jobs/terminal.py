@@ -40,7 +40,7 @@ def hand_over(owner: int, group: int) -> bool:
 
 
 def reclaim(group: int) -> None:
-    """Put ``group`` in the foreground if the foreground group no longer exists."""
+    """Put ``group`` in the foreground if all processes of the foreground group have exited."""
     if (owner := foreground()) and not group_exists(owner):
         hand_over(owner, group)
 

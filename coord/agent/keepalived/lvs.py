@@ -83,7 +83,7 @@ def _scale_weights(server: Statement, instances: list[Table]) -> None:
 
 
 def _tag(instances: list[Table], host: str) -> str:
-    """Return a tag made by hashing the translated servers and their checks.
+    """Return a tag that hosts share only if they list the same servers with the same checks.
 
     A host forwards only to instances with its tag. For example, if two database hosts each list
     only themselves, neither forwards to the other. The tag also depends on ``host`` if there are
@@ -229,8 +229,7 @@ def _timing(scopes: Scopes) -> Timing:
 
 
 def _add_urls(found: dict[str, list[str]], host_port: str, scopes: Scopes) -> None:
-    """Add an HTTP_GET checker's URLs to ``found``. The first URL added for a real server sets the
-    expected status and Host header for the rest."""
+    """A real server's first valid URL sets the expected status and Host header for all its URLs."""
     for url in scopes[0].take("url"):
         if not (path := url.text("path")):
             url.omit("keepalived ignores a url without a path", is_risk=False)

@@ -1,8 +1,8 @@
 """Choose what the holder of an address or role does while it cannot reach the cluster.
 
-A host that takes over announces its addresses on the network. The translation lets the old holder
-keep its role if it is likely to receive these announcements, which tell it to step down. VRRP
-multicast on a device is taken as a sign that announcements arrive there.
+A host that takes over announces its addresses on the network. The old holder may keep its role only
+if it would receive these announcements, which tell it to step down. The translation assumes that
+a device's announcements arrive if VRRP used multicast on that device.
 """
 
 from __future__ import annotations

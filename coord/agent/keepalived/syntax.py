@@ -140,7 +140,7 @@ def read(path: Path, config_id: str) -> Statement:
 
 
 def unquote(word: str) -> str:
-    """Remove the quotation marks. Backslashes stay, for the parser of commands to interpret."""
+    """Remove the quotation marks. Backslashes stay, because only commands interpret them."""
     return _QUOTED.sub(lambda found: found["escape"] or found["inner"], word)
 
 

@@ -51,8 +51,8 @@ class Translation(NamedTuple):
 def translate(
     root: Statement, config_id: str, cluster_devices: set[str], without_arp: set[str]
 ) -> Translation:
-    """Translate a parsed file for the host ``config_id``. The network devices in
-    ``cluster_devices`` lead to the cluster, and those in ``without_arp`` lack Ethernet ARP."""
+    """Translate a parsed file for the host ``config_id``. ``cluster_devices`` lead to the cluster,
+    and the devices ``without_arp`` cannot announce an address."""
     found = [*vrrp_tables(root, cluster_devices, without_arp), *lvs_tables(root, config_id)]
     tables = [Table(*each) for each in found]
     names = {name for each in tables for name in (each.kind, *each.keys)}

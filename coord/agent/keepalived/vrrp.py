@@ -142,7 +142,7 @@ def _bindings(instance: Statement, seen: set[IPv4Address | IPv6Address]) -> list
             line.remark(
                 f"{text}; make sure that nothing needs them" if is_risk else text, is_risk=is_risk
             )
-        # The agent deprecates its IPv6 addresses. By default, keepalived does that for a /128.
+        # keepalived marks only /128 IPv6 addresses as deprecated, but the agent marks all.
         if ":" in address and not address.endswith("/128"):
             line.remark("it is deprecated, so outgoing connections do not use it", is_risk=False)
         seen.add(binding.address.ip)

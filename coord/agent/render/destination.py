@@ -69,7 +69,7 @@ class Destination:
 
     @staticmethod
     async def replace(files: Mapping[Destination, bytes]) -> dict[Destination, Path | None]:
-        """Install ``files``, and roll back on failure. Raises ConfigError if a check fails.
+        """Install all of ``files``, or none. Raises ConfigError if a check fails.
 
         Returns for each file the path where a hand-written original was saved, or None.
         """

@@ -87,7 +87,7 @@ def _is_address(host: str) -> bool:
 
 
 class Sources:
-    """Renders a template, and sets ``changed`` when a source that it reads has changed."""
+    """Renders a template, and sets ``changed`` when anything that it read has changed."""
 
     def __init__(
         self,

@@ -77,7 +77,7 @@ class Addresses(Resource):
         self._conflict_due = 0.0
         self._has_gained = False
         self._gone_by = 0.0
-        """The end of the lifetime that was set last, plus the kernel's delay."""
+        """The time by which the kernel removes the addresses unless renewed."""
         self._lease_end = 0.0
         self._use(settings.bindings)
         self.update(settings)

@@ -65,7 +65,7 @@ def status_command(file: Path | None, as_json: bool) -> None:
     help="Also stop the vip and elect tasks, so that other hosts take their roles at once.",
 )
 def deregister_command(resign: bool) -> None:
-    """Drain and stop the register tasks of the agents found on this host.
+    """Drain and stop the register tasks of all agents on this host.
 
     The command returns when these tasks have stopped. An agent with register tasks also stops its
     render tasks, which leave their files as they are. With --resign, the command waits up to 2
@@ -76,7 +76,7 @@ def deregister_command(resign: bool) -> None:
     it as the agent's user, or as root for the systemd service. The exit code is 69 if no agent
     answers, or one is too old for this command.
     """
-    # DEREGISTER comes first, because an older agent may ignore a second line.
+    # DEREGISTER comes first, because an older agent reads only the first line.
     request = DEREGISTER + RESIGN if resign else DEREGISTER
     deadline = time.monotonic() + _RESIGN_WAIT_S
     while True:

@@ -68,7 +68,7 @@ class Plan:
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of one workload. Latencies are recorded for replies in the measured period."""
+    """The result of one workload. Latencies cover only the measured period."""
 
     work: str
     seconds: float

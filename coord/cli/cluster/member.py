@@ -226,8 +226,8 @@ def add_command(target: Target, member: int, dry_run: bool) -> None:
     """Add server MEMBER as an observer, which serves clients but does not vote.
 
     Start the server first, with an empty data directory, --join and this cluster's peer addresses;
-    `coord member list` then shows it as waiting. To make the observer a voter, run
-    `coord member promote`. A server started with --observer is added without this command.
+    `coord member list` then shows it as waiting. It stays an observer unless you make it a voter
+    with `coord member promote`. A server started with --observer is added without this command.
     """
     seats = seats_of(_views(target))
     if any(seat.id == member for seat in seats):

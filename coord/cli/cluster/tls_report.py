@@ -55,9 +55,9 @@ def notes(views: Sequence[NodeView]) -> list[str]:
 
 
 def _certificates_by_ca(views: Sequence[NodeView]) -> list[str]:
-    """One line per CA, naming servers and connected clients whose certificates depend on it.
+    """One line per CA in use, naming servers and connected clients whose certificates it issued.
 
-    The names come from the servers that trust several CAs.
+    Empty unless a server trusts several CAs.
     """
     subjects: defaultdict[str, set[str]] = defaultdict(set)
     abridged = set()

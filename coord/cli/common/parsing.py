@@ -160,7 +160,7 @@ def _check_repeats(ctx: click.Context, given: list[_Given]) -> Iterator[str]:
             continue
         if option.metavar == SHELL_COMMAND:
             ctx.fail(f"{flag} takes one command; to run both, write {flag} 'FIRST && SECOND'")
-        # Repeating a common option, a duration or a choice is probably a deliberate override.
+        # Warn only if a user may expect both values to be used, as with files but not timeouts.
         if not isinstance(option, CommonOption) and option.type.name not in {"duration", "choice"}:
             yield f"{flag} was given more than once; using the last value"
 

@@ -7,7 +7,7 @@ import sys
 
 
 def problem_of(text: str) -> str | None:
-    """Why the file system encoding cannot hold ``text``. None if it can, or if it is UTF-8.
+    """Why the locale's encoding cannot hold ``text``. None if it can, or if the locale is UTF-8.
 
     The message quotes one character only, because the text may contain a secret.
     """

@@ -57,8 +57,8 @@ def du_command(
     r"""Show the size of the subtree at PATH, and the largest subtrees in it.
 
     A size includes values, paths, ACLs and metadata, as storage.quota_bytes does. History holds
-    past changes, also those of deleted znodes. It takes disk space but no quota. It expires, and
-    `coord drop-history` can delete it sooner. The servers' files are larger than these figures.
+    past changes, also those of deleted znodes. It takes disk space but no quota, until it expires
+    or `coord drop-history` deletes it. The servers' files are larger than these figures.
 
     The subtree is read in several requests, so it is not a consistent snapshot. Znodes that you
     cannot read are not counted, and the exit code is then 1.

@@ -1,6 +1,6 @@
 """Warn before leaving a new znode more open than its parent, and offer the parent's ACL.
 
-By default, a new znode gets the open ACL, even below a protected parent. The user is prompted if
+An ACL covers only its own znode, and a new znode is open by default. The user is prompted if
 possible. Otherwise the write proceeds with a warning.
 """
 

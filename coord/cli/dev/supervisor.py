@@ -197,7 +197,7 @@ class Supervisor:
         return steered
 
     async def wait_loaded(self) -> None:
-        """Wait while servers seem to be loading data. Raises ConfigError on seeing an exit."""
+        """Wait until every server has opened its data. Raises ConfigError if one exits first."""
         tls = client_context(self.layout)
         for node in self.layout.nodes:
             while await _is_loading(node, tls):

@@ -46,7 +46,8 @@ class SignalState(NamedTuple):
 
 
 class Command(Job):
-    """The user's command. It shares this process's terminal and inherits open descriptors.
+    """The user's command, run as this process's only job. It shares the terminal and inherits open
+    descriptors.
 
     Pass ``is_alone=False`` if this process starts other children, such as health checks.
     """

@@ -203,12 +203,12 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     r"""Copy the files in DIR to znodes below PATH.
 
     Keeps copying changes until interrupted. Up to 1,000 changes and 1 MiB are written as one
-    transaction. If a file to copy is too large for a znode, nothing is written. A symbolic link is
+    transaction. If any file is too large for a znode, nothing is written. A symbolic link is
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
 
-    New znodes inherit their parent's ACL. They may be created one at a time, for example below a
-    password-protected parent on which you lack ADMIN permission.
+    New znodes inherit their parent's ACL. Below a password-protected parent, they are created one
+    at a time unless you have ADMIN permission on it.
 
     \b
     Example:

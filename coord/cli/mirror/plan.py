@@ -81,8 +81,8 @@ def check_patterns(
     """Report exclude patterns that were mistakenly written as full paths.
 
     A pattern is reported if it starts with one of ``roots``, the paths of the two sides, and
-    matches none of the entries in ``names``. The report goes in ``plan.problems`` if a step looks
-    harmful to an entry that the pattern was meant to protect, otherwise in ``plan.warnings``.
+    matches none of the entries in ``names``. If ``plan`` would harm an entry that the pattern was
+    meant to protect, the report goes in its ``problems``, otherwise in its ``warnings``.
     """
     prefixes = [f"{root}/" for root in roots if root]
     for pattern in patterns:

@@ -158,7 +158,7 @@ def verdict(server: int, own: NodeView, replicas: int, staying: Collection[Probe
 def is_needed_after_shrinking(
     own: NodeView, replicas: int, pods: Collection[int], probes: Mapping[int, Probe]
 ) -> bool:
-    """Whether a scale-down leaves several voters, and they need ``own`` for a ready majority.
+    """Whether a scale-down to several voters needs ``own`` for a ready majority of them.
 
     If the size and the pod template change together, Kubernetes deletes a staying pod along with
     the surplus ones. That pod's preStop hook would let it stop, counting the surplus voters toward

@@ -5,7 +5,7 @@ API. Creating a cluster requires the API.
 
 Only the pod of server 1 records the cluster's id in the state ConfigMap. Another pod's volume may
 be left over from a larger cluster that has since been replaced. Server 1's cannot, because its pod
-exists at every nonzero size.
+exists at every size.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Reconciler:
 
     async def check_volume(self) -> None:
         """Delay the server's start while the state ConfigMap names a cluster other than this
-        volume's. Once another pod is ready, set the old data aside. Server 1 checks just once."""
+        volume's. Once another pod is ready, set the old data aside. Server 1 is never delayed."""
         api, server = self._api, self._server
         cluster = await asyncio.to_thread(volume.cluster_of, server.config.node.dir)
         while cluster and not server.is_ending:

@@ -97,8 +97,8 @@ def passwd_command(
 ) -> None:
     """Set the password of NAME and disconnect the clients that used the old one.
 
-    A user who logs in with a password can change its own password. Tokens stay valid. A user
-    without a password can use Kerberos. To keep Kerberos when you set a password, pass --kerberos.
+    A user who logs in with a password can change its own password. Tokens stay valid. Users
+    without a password can use Kerberos. Setting one ends that, unless they opt in with --kerberos.
     """
     password = credentials.new_password(name, password_file)
     accounts.call(

@@ -65,7 +65,7 @@ def from_keepalived_command(
 
     A report is printed to standard error and appended to the new file. It lists the differences
     that can cost availability or data, then general notes, and then harmless omissions.
-    The passwords in auth_pass lines are left out.
+    keepalived's passwords are never copied or printed.
 
     \b
     Example:

@@ -77,9 +77,9 @@ def from_zookeeper_command(
     """Translate a ZooKeeper server's zoo.cfg into a file for `coord serve --config`.
 
     Run it for each server. It also reads myid and the dynamic configuration file. coord gets
-    ZooKeeper's addresses and ports, but its own data directory. Unsupported keys, including those
-    for passwords, are reported without their values. If ZooKeeper's files have relative paths, run
-    it in ZooKeeper's working directory.
+    ZooKeeper's addresses and ports, but its own data directory. Unsupported keys are reported.
+    Passwords are never copied or printed. If ZooKeeper's files have relative paths, run it in
+    ZooKeeper's working directory.
 
     \b
     Example:
@@ -138,8 +138,8 @@ def is_dual_stack() -> bool:
 def is_taken(address: Address) -> bool:
     """Whether a program other than ZooKeeper's AdminServer seems to listen on ``address``.
 
-    The command usually runs beside ZooKeeper, so if a local bind finds the port busy, an HTTP
-    request checks for the AdminServer.
+    The command usually runs beside ZooKeeper, so if the port is busy, an HTTP request checks for
+    the AdminServer. Nothing is sent to an address of another host.
     """
     host = address.host.strip("[]")
     is_v6 = ":" in host

@@ -1,6 +1,6 @@
 """Java properties files, the syntax of zoo.cfg.
 
-The files hold passwords, so this module's errors do not quote values.
+The files hold passwords, so errors never quote a value.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Delays the claims of a host whose runs fail, so that other hosts go first.
 
-The delay is limited, because the failing host may be the only one.
+After a failure a host still claims runs, because it may be the only host.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Backoff:
         """The fraction of a time window that this host waits before it claims a run.
 
         The share is normally 0. A failure raises it, and it then shrinks toward 1/3 with each run
-        of another host. Failing hosts thus tend to take turns, so that a recovered one can get a
+        of another host. If all hosts have failed, they thus take turns, and a recovered host gets a
         run.
         """
         return 0 if self._age is None else (1 + 1 / (1 + self._age)) / 3

@@ -18,7 +18,7 @@ far. Either could hide a clock that is ahead, so runs would be claimed early."""
 
 
 class CheckedClock:
-    """The local wall clock, capped at about SKEW_S ahead of the cluster's clock.
+    """The local wall clock, limited to at most SKEW_S ahead of the cluster's clock.
 
     Without this limit, a host could claim tomorrow's run, after which no earlier run could start.
     """

@@ -74,8 +74,8 @@ class History:
     since: float = 0
     """When the schedule took effect. Earlier times do not count as missed."""
     last: int = 0
-    """The time up to which runs are recorded. A run is claimed only if it is due later.
-    ``rewind`` can lower this value."""
+    """The time up to which runs are recorded. A run can start only if it is due later. Only
+    ``rewind`` lowers this value."""
     runs: tuple[RunRecord, ...] = ()
     keep: int | None = None
     """How many entries to show, including archived ones. None if unknown: coord 0.5.0 and older do
@@ -101,7 +101,7 @@ class History:
 
     @property
     def settled(self) -> float:
-        """The time after which due runs remain to be recorded."""
+        """The time up to which every run is accounted for."""
         return max(self.last, self.since)
 
     @property

@@ -103,8 +103,8 @@ class JobSettings:
 class Runner:
     """Claims and executes one job's runs on this host. It cannot be restarted.
 
-    The runner registers with its client, so that closing the client waits briefly for a claim in
-    flight. Other hosts would not take over the claimed run.
+    The runner registers with its client, so that closing the client waits for a claim in flight.
+    Once a claim commits, no other host can start that run.
     """
 
     def __init__(
@@ -290,7 +290,7 @@ class Runner:
         return (bool(stored.active) and not self._settings.allow_overlap) or self._is_stuck(stored)
 
     def _is_stuck(self, stored: store.JobState) -> bool:
-        """Whether a problem on this host keeps it from starting runs.
+        """Whether this host cannot start a run that another host could.
 
         Without ``allow_overlap``, that is the case during a pause after hung runs, and while this
         host still executes a run whose znode is gone, as after a session expiry.
@@ -316,8 +316,7 @@ class Runner:
         return max(lag_s, min(late_s, window))
 
     def _request_wait_s(self, stored: store.JobState) -> float:
-        """Seconds until this host tries to take the ``run_now`` request. Infinite if there is none
-        or runs are blocked."""
+        """Seconds until this host takes the ``run_now`` request. Infinite if it cannot take one."""
         if not stored.is_requested or self._is_blocked(stored):
             self._requested_at = math.inf
             return math.inf
@@ -428,7 +427,7 @@ class Runner:
     async def _job(
         self, settings: JobSettings, claim: RunRecord, hold: ScheduledRun, due_at: float
     ) -> None:
-        """Execute the run, and try to record the result before releasing the claim."""
+        """Execute the run, record the result, and only then release the claim."""
         began, run = self._clock.monotonic(), RunRecord(claim.scheduled, "missed")
         start_by = due_at + settings.max_delay_s
         self._supervise(hold.work)
@@ -458,8 +457,8 @@ class Runner:
     async def _execute(
         self, settings: JobSettings, claim: RunRecord, hold: ScheduledRun
     ) -> RunRecord:
-        """Run the work and wait for it, even if cancelled. Work that hangs past ``max_runtime_s``
-        may be abandoned."""
+        """Run the work and wait for it, even if cancelled, unless it hangs past
+        ``max_runtime_s``."""
         loop = asyncio.get_running_loop()
         work = asyncio.ensure_future(settings.execute(claim, hold))
         over: asyncio.Future[None] = loop.create_future()

@@ -113,8 +113,8 @@ def _cron_times(expression: str, zone: tzinfo) -> Callable[[float], Iterator[int
     if len(fields) not in {5, 6}:
         macros = ", ".join([*_MACROS, "'@every 90s'"])
         raise BadArgumentsError(f"{invalid}: expected {_FORMAT}, or one of {macros}")
-    # cronsim applies cron's daylight saving rules only to five-field expressions, so the seconds
-    # are added here. They are parsed as a minutes field, which has the same syntax and range.
+    # cronsim applies cron's daylight saving rules only to five fields, so the seconds are
+    # added here. The seconds are parsed as a minutes field, which has the same syntax and range.
     minutes, second = " ".join(fields[-5:]), fields[0] if len(fields) == 6 else "0"
     try:
         seconds = sorted(CronSim(f"{second} * * * *", _ANY_TIME).minutes)

@@ -11,7 +11,7 @@ Below the job's path are:
 Invariant: pages are added or deleted only in a transaction that compares and rewrites ``history``.
 
 Hosts of release 0.5.0 or older ignore ``archive`` and ``request``, so they may let ``history`` grow
-large. This does not make a run start twice, because ``history`` decides the claims.
+large. Each run still starts at most once, because that guarantee depends only on ``history``.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ async def claim_operations(
     history, pages = history.split()
     operations = await _replacement(directory, stored, history, len(pages))
     if pages and await directory.stat("archive") is None:
-        # Inherit the ACL of the job's path, so that other hosts can create and delete pages.
+        # Inherit the ACL of the job's path, so that every host can create and delete pages.
         with contextlib.suppress(NodeExistsError):
             await directory_of(directory.client, directory.path).create("archive")
     prefix, mode = directory / "archive/page-", CreateMode.PERSISTENT_SEQUENTIAL

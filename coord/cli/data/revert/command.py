@@ -95,10 +95,10 @@ def revert_command(
     r"""Restore the znode at PATH from the history, a backup or an export.
 
     Shows the difference and asks before it writes. It fails rather than overwrite a concurrently
-    changed value. Ephemeral znodes, coord's locks and /zookeeper are left alone, but --undo can
-    restore a lock's ACL. To undo the change that `coord history` lists as revision N, revert to
-    N-1. A recursive delete can take many revisions and deletes PATH last. To undo it, run the
-    command that `coord delete --recursive` printed, or that `coord revert` suggests.
+    changed value. Ephemeral znodes, locks and /zookeeper are left alone, but --undo can restore a
+    lock's ACL. To undo the change that `coord history` lists as revision N, revert to N-1. A
+    recursive delete can take many revisions and deletes PATH last. To undo it, run the command that
+    `coord delete --recursive` printed, or that `coord revert` suggests.
 
     \b
     Examples:

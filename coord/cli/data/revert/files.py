@@ -36,7 +36,7 @@ class Origin(NamedTuple):
 
 
 def origin_of(file: Path) -> Origin:
-    """Identify a backup. Success does not prove that it is intact. Raises StorageError."""
+    """Identify a backup without checking all of it. Raises StorageError."""
     with _opened(file) as snapshot:
         return _origin(file, BackupReader(snapshot))
 
