@@ -238,8 +238,8 @@ def on_timeout_now(raft: Raft, message: TimeoutNow) -> None:
 
 
 def _was_silent(raft: Raft) -> bool:
-    """Whether the leader has been silent, or this process was paused, for at least the shortest
-    election timeout.
+    """Whether the leader has been silent for at least the shortest election timeout, or this
+    process was paused for longer than the longest one.
 
     If so, the leader's next messages may have been delayed, and a TimeoutNow among them may belong
     to a leadership transfer that the leader has since abandoned.
