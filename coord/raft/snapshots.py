@@ -178,8 +178,9 @@ def on_install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
             _report(raft, meta.checksum, meta.length, failed=False)
     elif not _is_superfluous(raft, meta):
         queued = raft.chunk
-        # An empty chunk only asks for the offset. It must not replace a queued chunk of the same
-        # file, because the answer to the queued chunk reports the offset anyway.
+        # An empty chunk asks for the offset, and can also start the installation of a file that is
+        # already complete. It must not replace a queued chunk of the same file, because the answer
+        # to the queued chunk reports the offset anyway.
         if message.size or queued is None or queued.meta.checksum != meta.checksum:
             raft.chunk = SnapshotChunk(meta, message.offset, message.data or b"", message.done)
 
