@@ -161,7 +161,8 @@ def _tick_leader(raft: Raft, *, beat: bool) -> None:
 
 
 def _hears_a_majority(raft: Raft) -> bool:
-    """Whether a majority of the voters counts as recently heard from (dissertation §6.2)."""
+    """Whether a majority of the voters counts as recently heard from (dissertation §6.2). A joint
+    configuration needs both majorities."""
     active = {node: int(raft.is_active(node)) for node in raft.electorate.voters}
     return bool(raft.electorate.agreed(active))
 

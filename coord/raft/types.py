@@ -1,6 +1,6 @@
 """The value types of Raft: identifiers, entries, durable state, membership and snapshots.
 
-Raft does not interpret commands. Their payloads are bytes that only the state machine understands.
+Raft does not interpret commands. It treats their payloads as opaque bytes.
 """
 
 from __future__ import annotations
@@ -94,7 +94,8 @@ class Member:
     http: str = ""
     publish_client: bool = True
     """Whether this member lets /zookeeper/config list client addresses, which requires every
-    member's consent. Below feature level 2, it can be true despite the server's configuration."""
+    member's consent. It can be true despite the server's configuration, below feature level 2 or
+    until the leader learns that setting."""
     election_port: int = 0
     """The election port that a ZooKeeper reconfig request gave, or 0. It is kept only until the
     server joins. The port is shown in /zookeeper/config, but elections do not use it."""

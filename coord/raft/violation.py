@@ -13,7 +13,7 @@ class InvariantViolation(AssertionError):  # noqa: N818 (names the finding, not 
 
 class ForgottenEntryError(InvariantViolation):
     """The leader lacks an entry that this server knows to be committed. This can happen only if
-    other servers have lost entries that they acknowledged."""
+    other servers have lost durable data: acknowledged entries, a term or a vote."""
 
     def __init__(self, index: int, term: int, leader: int, other_term: int) -> None:
         super().__init__(
