@@ -97,8 +97,8 @@ class SessionTracker:
         self._rows: dict[int, _Row] = {}
         self._heap: list[tuple[int, int]] = []
         self._shift_ms = 0
-        """The total length of all outages. Stored times have it subtracted, so that increasing it
-        moves every deadline at once."""
+        """The total length of outages since the last ``clear``. Stored times have it subtracted, so
+        that increasing it moves every deadline at once."""
         self._extended_ms = 0
         """The sum of all gaps passed to ``extend``."""
         self._excused_ms: dict[int, int] = {}

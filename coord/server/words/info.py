@@ -158,7 +158,7 @@ class SettingsInfo:
 
 
 class DirectoryInfo(NamedTuple):
-    """Disk usage. ``data_bytes`` covers all files outside the log."""
+    """Disk usage. ``log_bytes`` covers current and quarantined logs, ``data_bytes`` the rest."""
 
     data_bytes: int
     log_bytes: int

@@ -100,6 +100,6 @@ class ApplyLimits:
     ephemerals_per_session: int = LEVEL_1_EPHEMERALS_MAX
     writes_in_flight: int = limits.WRITES_IN_FLIGHT_MAX
     feature_level: int = FEATURE_LEVEL
-    """The highest feature level that this server supports. Different values cannot make the
-    members' trees diverge, because a server raises NewerFormatError instead of applying an entry
-    that sets a level above its own."""
+    """The highest feature level that this server supports. A server raises NewerFormatError instead
+    of applying an entry that sets a higher level, so different values cannot make trees diverge.
+    After a downgrade, this holds only if the tree's format version records the level."""
