@@ -184,7 +184,7 @@ def counters_in_use(znodes: Mapping[str, State]) -> Steps[dict[str, int]]:
     for path, state in znodes.items():
         yield
         parent, number = parent_of(path), sequence_number(path)
-        # A number that the counter never reached is part of an ordinary name, such as a Unix time.
+        # Treat a number that the counter has not reached as an ordinary name, such as a Unix time.
         is_issued = parent in znodes and 0 <= number < znodes[parent].stat.children_created
         if is_issued and not state.mode.is_ephemeral:
             counters[parent] = max(counters.get(parent, 0), number + 1)

@@ -136,7 +136,7 @@ def _steps(plan: Plan) -> Iterator[Step]:
     for path, count in counters.items():
         yield from _advance(path, 0 if path in emptied else count)
     # Replace a parent in the transaction that deletes its last child, so that the server cannot
-    # remove the empty parent first.
+    # remove the empty parent first. ``batched`` still splits an oversized step.
     last_child = {parent_of(it.path): it.path for it in reversed(last)}
     for item in reversed(last):
         parent, step = parent_of(item.path), _step(plan, item)

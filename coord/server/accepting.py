@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 ACCEPTED_AT_ONCE: Final = 16
 RETRY_S: Final = 1.0
 BACKLOG: Final = 65_535
-"""The listen backlog. It is large because all clients of a failed server reconnect at once. The
-kernel lowers it to ``net.core.somaxconn``."""
+"""The listen backlog. It is large because all clients of a failed server reconnect at once.
+Linux caps it at ``net.core.somaxconn``."""
 
 log = logging.getLogger(__name__)
 

@@ -39,9 +39,9 @@ def note_disclosure(request: web.Request, disclosure: Disclosure) -> None:
 def add_audit(app: web.Application, audit: Audit | None) -> None:
     """Record a request when its status is known, which for a stream is at its start.
 
-    A denied request is always recorded. Other requests are skipped if their path matches
-    _HEARTBEATS. Reads are also skipped unless ``audit.reads`` is set, but a backup does not count
-    as a read. The raw query, headers and body are not recorded.
+    A denial (401, 403, 421 or 429) is always recorded. Other requests are skipped if their path
+    matches _HEARTBEATS. Reads are also skipped unless ``audit.reads`` is set, but a backup does not
+    count as a read. The raw query, headers and body are not recorded.
     """
     if audit is None:
         return

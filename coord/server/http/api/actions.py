@@ -1,4 +1,4 @@
-"""Tells the web UI which changes its user may make, so that it offers only those.
+"""Tells the web UI which changes a signed-in user may make, so that it can hide the others.
 
 The route belongs to the UI and is not part of the API. Each write is still checked on its own.
 """

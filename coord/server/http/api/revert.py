@@ -560,7 +560,7 @@ def _incomplete(path: str, error: CoordError, done: dict[str, Any]) -> web.Respo
         f"the revert is incomplete after {done['applied']:,} of {done['operations']:,} operations:"
         f" {writes.reason_of(error)}"
     )
-    # If the client has disconnected, only the log shows that the subtree is half restored.
+    # Log that the subtree is half restored, because the client may have disconnected.
     log.warning(
         "revert stopped halfway", extra={"path": path, "reason": detail, "undo": done["undo"]}
     )
