@@ -58,9 +58,9 @@ def history_page(
         if not exists:
             return [], 0
         raise NoAuthError(f"the ACL of {path} does not allow reading its history")
-    # The password hashes in an old ACL are shown only if both that ACL and the latest one grant
-    # ADMIN, as in ``visible_acl``. The latest ACL is checked now, because the tree can change
-    # during the next ``yield``.
+    # An old ACL's password hashes are shown only if the client has ADMIN under both that ACL and
+    # the latest one, as in ``visible_acl``. The latest ACL is checked now, because the tree can
+    # change during the next ``yield``.
     is_admin = authorization.allows(path, () if latest is None else unpack(latest), ADMIN, who)
     head = tree.reader.last_revision(path)
     past = history_of(checks.journal, path, head, before, HISTORY_READ_BYTES_MAX)

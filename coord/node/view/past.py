@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from coord.store.query.history import ChangeSummary
 
 PATHS_MAX: Final = 200_000
-"""A past revision cannot be read if more znodes than this have changed since. The same limit
-applies to all cached ``Past`` objects together, because each znode takes about 300 bytes."""
+"""``Past`` cannot reconstruct a revision if more znodes than this have changed since. The same
+limit applies to all cached ``Past`` objects together, because each znode takes about 300 bytes."""
 SCANNED_AT_ONCE: Final = 500
 """The most changes to scan between yields. Scanning them takes about 3 ms."""
 SCANNED_WORK: Final = 2 * MIB

@@ -50,8 +50,8 @@ if TYPE_CHECKING:
 SCANNED_MAX: Final = 2_000
 """A page ends after examining about this many log entries and changes."""
 JOURNAL_WORK_MAX: Final = 6 * MIB
-"""The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Only
-unusually large rows reach it before SCANNED_MAX."""
+"""The limit on ``JournalReader.work`` for one page, which is roughly the bytes decoded. Reaching
+it before SCANNED_MAX takes large rows or many lookups."""
 DECODED_MAX: Final = 1_000
 """The budget of one page for decoding large journal rows. Each change costs 1, plus 1 per KiB."""
 LISTED_MAX: Final = 60
@@ -334,8 +334,8 @@ class _Page:
         return self._examined >= LISTED_MAX or self._bytes >= PAGE_BYTES
 
     def add(self, change: ChangeRow, revision: int) -> None:
-        """Add a change. Raises NoAuthError if the page must list a persistent znode that the client
-        may not read."""
+        """Add a change. Raises NoAuthError if the page must list a non-ephemeral znode that the
+        client may not read."""
         path = change.path
         if self._recursive and not self.first_change and _is_inside(change, self._root):
             self.first_change = revision

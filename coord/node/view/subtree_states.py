@@ -29,7 +29,7 @@ def current_states(
     checks: Checks, root: str, after: str, recursive: bool, excluded: Subtrees
 ) -> Steps[dict[str, Any]]:
     """A page of the znodes that follow the path ``after``. The first page also has the nearest
-    existing ancestor of ``root``. Raises NoAuthError if it must list an unreadable persistent
+    existing ancestor of ``root``. Raises NoAuthError if it must list an unreadable non-ephemeral
     znode. For an ``excluded`` subtree, only its top path is reported."""
     authorization.require_role(root, READ, checks.who)
     states: dict[str, dict[str, Any]] = {}

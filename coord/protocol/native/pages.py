@@ -11,9 +11,9 @@ from coord.protocol.native.client import Reply
 async def names_in_pages(
     ask: Callable[[Children], Awaitable[Reply]], request: Children
 ) -> list[str]:
-    """Fetch all pages from ``request`` on, and return the names as of the first page's revision.
-    Raises the errors of ``ask``, such as ListingExpiredError if the server has dropped that
-    revision."""
+    """Return the names from all pages, starting at ``request``. Every page shows the first page's
+    revision, unless the client's roles cover only paths below the znode. Raises the errors of
+    ``ask``, such as ListingExpiredError if the server has dropped that revision."""
     names: list[str] = []
     more = True
     while more:
