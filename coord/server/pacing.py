@@ -1,7 +1,8 @@
 """Decodes socket input under the scheduler, and keeps socket buffers within their limits.
 
 When the scheduler's current time slice is used up, large input is buffered and a scheduled job
-decodes it later. Requests keep their order, so the gateway and the client see only a delay.
+decodes it later. Requests keep their order, so this only delays them, unless a buffer limit closes
+the connection.
 """
 
 from __future__ import annotations

@@ -114,12 +114,12 @@ class LockQueue:
             pause_s = min(left_s, LOOK_AGAIN_S)
             try:
                 await self._wait_gone(found.behind, pause_s)
-            except NoAuthError:  # A znode that the caller may not read cannot be watched.
+            except NoAuthError:  # The caller may not read this znode, so poll instead.
                 await asyncio.sleep(pause_s)
 
     async def settle(self, position: QueuePosition, *, is_polling: bool) -> tuple[str, int] | None:
         """End a failed attempt that did not wait. Return the contender znode's path and czxid, or
-        None if it is gone or unreadable.
+        None if it is gone or access is denied.
 
         A first attempt deletes its znode if nobody holds the lock. If kept, that znode would make
         the next session's attempt fail and leave a znode too, and a free lock could stay blocked

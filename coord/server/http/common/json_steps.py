@@ -50,7 +50,7 @@ _decode: Final = _DECODER.raw_decode
 
 
 def loads(raw: bytes) -> Any:
-    """``json.loads``, except that it raises RepeatedKeyError rather than drop a value."""
+    """Like ``json.loads``, but raises RepeatedKeyError if a repeated key has unequal values."""
     return _DECODER.decode(raw.decode(json.detect_encoding(raw), "surrogatepass"))
 
 

@@ -1,9 +1,9 @@
 """Converts session ids for clients whose integers are signed.
 
 A session id is an unsigned 64-bit integer. ZooKeeper puts its server's id into the top byte, so an
-imported session can have an id of 2**63 or more. OpenAPI's widest integer is int64, and a generated
-client cannot decode a response that contains such an id. The client can therefore ask for the
-signed integer with the same bits, which is also the form that ZooKeeper's clients use.
+imported session can have an id of 2**63 or more. OpenAPI's widest integer is int64, and a client
+that uses int64 cannot decode a response that contains such an id. The client can therefore ask for
+the signed integer with the same bits, which is also the form that ZooKeeper's clients use.
 """
 
 from __future__ import annotations

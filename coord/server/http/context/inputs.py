@@ -131,7 +131,7 @@ class Inputs:
             self.warn(f"the header {SEQUENCE} was ignored, because this route is not numbered")
 
     def _is_implied(self, header: str, text: str) -> bool:
-        """Whether the route does what the header asks for anyway."""
+        """Whether the route is known to do what the header asks for anyway."""
         method = self._route.method
         if header == "x-http-method-override":
             return text.upper() == method
@@ -196,8 +196,8 @@ class Inputs:
     def _warn_of_empty(self, found: dict[str, Any], own: Schema, at: str) -> None:
         """Warn of empty members that make a write less safe.
 
-        They cannot be refused, because working programs send them. The generated Java client sends
-        ``"acl": []`` with every create that has no ACL, and the C# client for RestSharp sends
+        This check cannot refuse them, because working programs send them. The generated Java client
+        sends ``"acl": []`` with every create that has no ACL, and the C# client for RestSharp sends
         ``"dry_run": null``.
         """
         is_upsert = "value" in own and FLAGS.get(self._request.query.get("create", "false").lower())

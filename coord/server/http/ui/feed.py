@@ -206,7 +206,7 @@ class Feed:
             pass
 
     def steps(self) -> Steps[None]:
-        """Send every tab the changes since the last tick.
+        """Send the changes since the last tick to every tab whose login is current.
 
         A tab that joins between two steps is skipped, because it catches up when it joins.
         """
