@@ -217,7 +217,7 @@ def count_changes(packed: bytes, most: int) -> int:
 
 def search_pattern(path: bytes) -> bytes:
     """A byte string that every record of the znode contains. For a path of up to 1 KiB it includes
-    the path's length, so that descendants' paths do not match."""
+    the path's length, so that descendants' paths shorter than 64 KiB do not match."""
     # Only the end of a long path is used, because ``bytes.find`` takes milliseconds to preprocess a
     # very long pattern.
     return (

@@ -77,7 +77,7 @@ MERGED_RECORDS: Final = 2_048
 adds its records to a copy of the layer, in several steps. The copy then replaces the layer, so that
 readers never see half a commit."""
 LARGE_RECORD_BYTES: Final = 128 * KIB
-"""A record of at least this size, including its key, has its checksum and length cached."""
+"""A commit caches the checksum and length of a record of at least this size, including its key."""
 
 _CRC: Final = Struct(">I")
 _crc_of: Final = _CRC.unpack_from
@@ -237,8 +237,8 @@ class WriteBehind:
         self.damage = engine.damage
         self.commit_checksum: int | None = None
         self.buffer_bytes = WRITE_BUFFER_BYTES
-        """The limit on the memory of unflushed changes. The commit that fills the buffer can exceed
-        the limit, because a commit is never split."""
+        """The limit on the memory of unflushed changes. A commit is never split, so it can exceed
+        the limit. Even then, more commits are accepted once a flush has begun."""
         self.head: State | None = None
         """The state machine's state as of the newest commit, or None before it is loaded."""
         self.totals = Totals(0, 0)
