@@ -1,7 +1,7 @@
 """Sets a stopped server's data aside, and puts restored data in its place.
 
 The data moves to ``quarantine/<number>/`` inside the data directory. The directory itself is
-never renamed, because it may be a mount point. Files that are not the server's stay where they are.
+never renamed, because it may be a mount point. Files not named like the server's stay in place.
 
 The data consists of several files, so no single rename can move it. A change is therefore prepared
 in ``unfinished.new/``, with any restored files in its subdirectory ``waiting/``. Renaming
@@ -204,8 +204,8 @@ def finish(directory: Path) -> Path | None:
         _move_parts_or_undo(directory)
         _move([waiting], work, _ARRIVING)
     if arriving.exists():
-        # Move the log last, so that an older release cannot start on partly restored data. Such a
-        # release ignores ``unfinished/``, but refuses a directory that has snapshots and no log.
+        # Move the log last, so that an older release cannot use the restored snapshot before all
+        # files arrive. Such a release ignores ``unfinished/``, but refuses snapshots without a log.
         _move(sorted(arriving.iterdir(), key=lambda path: path.name == LOG), directory)
         arriving.rmdir()
         sync_directory(work)

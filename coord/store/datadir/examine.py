@@ -75,9 +75,9 @@ def examine_backup(path: Path) -> Examined:
 
 
 def examine_directory(directory: Path, on_part: Callable[[Path], None]) -> Examined:
-    """Check a directory, calling ``on_part`` with a path to report progress.
+    """Check a directory, reporting progress to ``on_part``. An unreadable log counts as damaged.
 
-    Raises DirectoryInUseError, NewerFormatError, or StorageError if a file cannot be read.
+    Raises DirectoryInUseError, NewerFormatError, or StorageError if the check cannot finish.
     """
     with reading(directory):
         diagnosis = DirectoryDoctor(directory, on_part).examine()

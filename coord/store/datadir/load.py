@@ -173,9 +173,10 @@ class Loader:
     ) -> int:
         """Complete the directory for the server ``own``, and return the tree's final revision.
 
-        ``own`` is the only voter. ``others`` are listed as joining members. Each of them starts
-        with an empty directory, receives the data and then becomes a voter. Every member is given a
-        new random incarnation. The edits in ``accounts`` create the first users and roles.
+        ``own`` is the only voter. ``others`` are listed as joining members. Each starts with an
+        empty directory, receives the data and becomes a voter, unless started as an observer. Every
+        member gets a new random incarnation. The edits in ``accounts`` create the first users and
+        roles.
         """
         self._txn.commit()
         self._close_environment()

@@ -23,7 +23,7 @@ class DirectoryLock:
 
     def __init__(self, directory: Path) -> None:
         """Take the lock. Raises DirectoryInUseError if another process holds it, StorageError if
-        the directory cannot be written."""
+        the lock file cannot be opened for writing."""
         path = directory / LOCK_FILE
         try:
             # The descriptor is closed on exec, so a child program cannot keep the lock.

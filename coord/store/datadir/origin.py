@@ -5,9 +5,9 @@ then cause committed entries to be lost. It is safe to move a stopped server's d
 file system, but the result looks like a copy. ``coord repair --moved`` confirms such a move.
 
 The file ``origin`` records its own inode number and inode generation. The generation changes when
-a file system reuses an inode number. A copy of the file has another inode, so the recorded values
-no longer match. A copy is not detected if the file system reports no inode generations (such as
-overlayfs), or if a whole volume is copied or reverted.
+a file system reuses an inode number. A copy is detected because its inode differs. Detection fails
+if the file system reports no inode generations (such as overlayfs), if ``origin`` is missing, or if
+it keeps its inode, as when files are restored in place or a whole volume is copied or reverted.
 """
 
 from __future__ import annotations
