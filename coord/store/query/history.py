@@ -374,8 +374,8 @@ def history_of(
 
     If revision ``before`` is retained but did not change the path, the path's newer revisions are
     skipped one by one. If there are more than SKIPPED_MAX, BadArgumentsError is raised before any
-    change is yielded. Raises CompactedError if a revision is trimmed while it is read. Raises
-    LimitError between revisions if the bytes read from spilled rows exceed a nonzero
+    change is yielded. Raises CompactedError if a revision to yield is trimmed while it is read.
+    Raises LimitError between revisions if the bytes read from spilled rows exceed a nonzero
     ``read_bytes_max``.
     """
     walk = _Walk(new_journal)

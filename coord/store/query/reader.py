@@ -531,7 +531,6 @@ class TreeReader:
         return unseal("blobs", key, record)
 
     def _children(self, path: str, after: str) -> Iterator[tuple[str, bytes]]:
-        """(name, record) of the children that sort after ``after``."""
         parent = b"" if path == ROOT else path.encode()
         prefix = self._keys.prefix(parent)
         start, stop = children_range(prefix, after.encode())

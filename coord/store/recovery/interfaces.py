@@ -52,7 +52,8 @@ class SnapshotStorage(Protocol):
     checked it and ``keep`` has been called.
 
     ``write``, ``sync``, ``verify`` and ``keep`` can take seconds, so they may run on a worker
-    thread while the event loop calls the other methods.
+    thread while the event loop calls the other methods. That thread also calls ``kept``,
+    ``arrived`` and ``discard``.
     """
 
     def kept(self) -> tuple[SnapshotMeta, ...]:

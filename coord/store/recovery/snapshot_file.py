@@ -26,7 +26,8 @@ from coord.raft.types import SnapshotMeta
 from coord.store.tables.tree_metadata import TreeMetadata
 
 SNAPSHOT_FORMAT: Final = 1
-"""The snapshot format's version. Increment it for any change that older releases cannot read."""
+"""The version of the format around the image, which has its own version. Increment this for any
+format change that older releases cannot read."""
 
 _MAGIC: Final = b"coordSN1"
 _TAIL: Final = struct.Struct(">8sQ")
@@ -57,7 +58,7 @@ class SnapshotFile:
     """An open snapshot file. On a server, several transfers can read it at the same time."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file and read its metadata. Use ``check_sum`` to verify the image. Raises
+        """Read the file's metadata. Use ``check_sum`` to verify the image. Raises
         CorruptionError, NewerFormatError, StorageError."""
         self.path = path
         try:
@@ -83,7 +84,7 @@ class SnapshotFile:
         try:
             return image_bytes, _decode_descriptor(str(self.path), block, image_bytes)
         except NewerFormatError:
-            self.check_sum()  # The version may only look newer because the file is corrupt.
+            self.check_sum()  # Corruption can also make the version look newer.
             raise
 
     @property
@@ -135,7 +136,7 @@ class SnapshotFile:
 
 
 def write_snapshot(path: Path, image: BinaryIO, metadata: TreeMetadata) -> None:
-    """Write a snapshot file from ``image`` and ``metadata``, and sync its content. Raises OSError.
+    """Write a snapshot file and sync its content. Raises OSError.
 
     Each chunk is synced separately, so that a log commit on the same disk does not wait behind a
     sync of the whole file.

@@ -60,7 +60,7 @@ class SnapshotPolicy:
     """A snapshot is due when the log's growth exceeds both this and the tree's size by the margin
     that ``delay_eighths`` sets. On a quiet server, a fraction of the tree's size is enough."""
     log_entries_kept: int = LOG_ENTRIES_KEPT_MIN
-    """How many of the newest entries to keep for slow followers, unless they are too large."""
+    """How many of the newest entries to keep for slow followers, if size and disk space allow."""
     log_bytes_kept_max: int = LOG_BYTES_KEPT_MAX
     """Limits the total size of the entries that ``log_entries_kept`` retains."""
     log_behind_transfer_bytes_max: int = 4 << 30
@@ -232,8 +232,7 @@ class SnapshotStore:
                 storage.keep(meta)
                 return meta
             finally:
-                # Remove the new file if it was redundant, corrupt or could not be verified. This
-                # has no effect on a kept snapshot.
+                # Remove the new file if it was redundant or not verified. A kept snapshot stays.
                 storage.discard(meta.checksum)
 
         def done(outcome: SnapshotMeta | CoordError) -> None:
@@ -281,7 +280,8 @@ class SnapshotStore:
         self._checks_to_retry = RETRY_CHECKS
 
     def _prune(self) -> None:
-        """Delete all snapshots except the newest two and those being sent or received."""
+        """Delete kept snapshots except the newest two and those marked as being sent since
+        the last call. Delete partly received ones, except the latest if it is ahead of the tree."""
         self._sent_before, self._sent = self._sent, set()
         for meta in self._storage.kept()[KEPT:]:
             if meta.checksum not in self._sent_before:
