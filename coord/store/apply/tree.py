@@ -564,8 +564,8 @@ class Tree:
         if not (record[FLAGS_AT + 1] or record[FLAGS_AT + 2]):
             return  # The ACL length is 0, which means the open ACL (everyone may do anything).
         who = self._caller()
-        # Return for the superuser before UnloadedAclError can be raised. Internal writes such as
-        # lock grants run as the superuser, and they cannot pause to decode a long ACL.
+        # Return for the superuser before UnloadedAclError can be raised. Lock grants and updates
+        # of the published membership run as the superuser, and cannot pause to decode a long ACL.
         if authorization.is_superuser(who):
             self.acl_bytes += len(record)
             return
@@ -616,7 +616,7 @@ class Tree:
         return self.accounts.who(tuple([(scheme, name) for scheme, name in self.who or ()]))
 
     def due_of(self, record: bytes, node: Node) -> int | None:
-        """The log time from which a TTL or container znode may be deleted automatically. None for
+        """The log time from which a TTL or container znode may be deleted as expired. None for
         other znodes, for one with children, and for a container that has never had a child."""
         if node.children:
             return None
@@ -667,7 +667,8 @@ class Tree:
     def _parent(self, parent: bytes, wanted: int, path: str) -> bytes:
         """Load the parent of ``path``, and check that the client has ``wanted`` on it."""
         self._select_parent(parent)
-        # Within a series of creates or deletes under one parent, only the first needs these checks.
+        # If a multi has consecutive creates, or consecutive deletes, under one parent, only the
+        # first needs these checks.
         if not self._added_children:
             record = self.nodes.load(self._last_parent_key)
             if record is None or not is_at(record, self._last_parent):
@@ -789,8 +790,8 @@ class Tree:
             self.tombstone_bytes += size
 
     def _list(self, key: bytes, record: bytes) -> None:
-        """Add a TTL or container znode to the table ``reap``, which is ordered by the time of
-        automatic deletion. Does nothing if ``due_of`` gives no such time."""
+        """Add a TTL or container znode to the table ``reap``, which is ordered by expiry time. Does
+        nothing if ``due_of`` gives no such time."""
         node = Node.of(record)
         due = self.due_of(record, node)
         if due is not None:
