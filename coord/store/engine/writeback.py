@@ -1,4 +1,4 @@
-"""Sends the changed pages of an unsynced file to the disk in the background.
+"""On Linux, sends the changed pages of an unsynced file to the disk in the background.
 
 Without this writeback, dirty pages accumulate until Linux writes them all at once, for example
 after 30 s. Log commits on the same disk then wait for hundreds of milliseconds.

@@ -7,8 +7,9 @@ syncs, but a redo record needs one write and one sync. Until its checkpoint, a c
 memory, where reads find it. A commit that is larger than half of the file goes directly to LMDB.
 
 A checkpoint copies the recent commits to LMDB in one synced transaction. A background checkpoint
-starts after about 1 MiB of records, or when writing switches between the redo file's two halves.
-At startup, the commits made after the last checkpoint are replayed from the redo file.
+starts after about 1 MiB of records, after one record of at least 512 KiB, or when writing switches
+between the redo file's two halves. At startup, the commits made after the last checkpoint are
+replayed from the redo file.
 
 A crash leaves a prefix of whole commits that includes every commit reported as durable.
 
