@@ -82,9 +82,9 @@ class DirectoryDoctor:
         self._on_part = on_part
 
     def examine(self) -> Diagnosis:
-        """Check the log, the tree and the snapshots. Raises NewerFormatError if a newer release
-        wrote one of them, ForeignDataError if a move of the data was interrupted, or StorageError
-        if a file cannot be read or checked."""
+        """Check the log, the tree and the snapshots. Raises NewerFormatError if one has a newer
+        format, ForeignDataError if a move of the data was interrupted, or StorageError if a check
+        is inconclusive. An unreadable file can count as damaged."""
         require_finished(self._directory)
         try:
             return self._examine()

@@ -165,8 +165,8 @@ def restore(
 ) -> Restored:
     """Create the data directory of the only member of a new cluster.
 
-    ``source`` is a backup or a stopped server's directory. It is not changed unless it is also
-    ``directory``. ``node_id`` defaults to the id of that server, or of the backup's first member.
+    ``source`` is a backup or a stopped server's directory. It is not changed unless ``replacing``
+    sets it aside. ``node_id`` defaults to the id of that server, or of the backup's first member.
     With ``isolated``, the new cluster is a copy that does not replace the source's cluster. With
     ``replacing``, any data in ``directory`` is set aside once the restore has succeeded, and
     ``source`` may be ``directory``. A server that has seen its former cluster running after an

@@ -27,8 +27,8 @@ _CHECKS = ("log", "tree")
 
 
 def verify_environment(kind: str, directory: Path, *, live: bool = False) -> None:
-    """Raise CorruptionError unless the LMDB file in ``directory`` is intact. ``kind`` is "log" or
-    "tree"."""
+    """Raise CorruptionError if the log or tree in ``directory`` is found damaged. ``kind`` is "log"
+    or "tree"."""
     file = directory / DATA_FILE
     if not live:
         _refuse(file, structural_problems(file))

@@ -3,7 +3,7 @@
     python -m coord.store.datadir.verify_snapshot FILE
 
 In order, the checks cover the SHA-256, the page structure (without using LMDB), the tree's
-metadata, and the state digest recomputed from every record.
+metadata, and the state digest recomputed from every replicated record.
 
 A valid file gives one line of JSON and exit code 0. Otherwise the reason goes to standard error,
 with exit code 65 (corrupt), 74 (could not check) or 78 (newer format).

@@ -86,7 +86,8 @@ def _pause_after(began_s: float) -> None:
 
 
 def release_gradually(fd: int) -> None:
-    """Close a deleted file. On Linux, first free its space in steps if nothing else has it open.
+    """Close a deleted file. On Linux, first free its space in steps if a write lease proves that
+    nothing else has it open.
 
     Freeing all the space at once can occupy the disk for a third of a second per GiB, above all
     with the mount option ``discard``, and log commits would wait.

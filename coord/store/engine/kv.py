@@ -8,7 +8,8 @@ simulator, and can drop unsynced commits. Both pass the same tests.
 Rules:
 
 1. A key is 1 to 511 bytes long; values may be empty.
-2. There is at most one write transaction; a second ``write()`` waits (LMDB) or fails (memory).
+2. There is at most one write transaction. A second ``write()`` waits (LMDB, on another thread) or
+   fails.
 3. A transaction must not write to a table while it has an open scan of that table.
 4. A table must be opened before any transaction that uses it begins.
 5. One thread at a time may use a transaction. A write transaction stays on its first thread.
@@ -30,7 +31,7 @@ class Table(Protocol):
 
 class ReadTxn(Protocol):
     """A consistent view of the environment. Except for ``write_behind.LiveView``, it excludes later
-    commits.
+    commits until refreshed.
 
     Reads may raise ``Environment.failures`` as well as StorageError.
     """
