@@ -54,7 +54,7 @@ def make(
             number,
             writer=writer,
             barrier="none" if settings.no_sync else barrier,
-            # Stale reads occur on an isolated server, so spread the readers over all servers.
+            # Stale reads occur on an isolated server, so spread the readers over the servers.
             first_host=sum(divmod(number, READERS)) if settings.no_sync else None,
             session_timeout_s=settings.session_timeout_s,
             request_timeout_s=settings.request_timeout_s,

@@ -1,10 +1,11 @@
 """Verifies the order that the service claims. O(n log n), whatever the number of clients.
 
 Replies name their revision, so no search is needed. The servers' committed logs are compared, and
-then replayed in an independent model. A reply must match the model's reply at the same revision,
-and a recorded write must match its log entry. Finally, revisions must respect real time. If all
-checks pass, the log is a legal order. That proves that the checked requests, including
-transactions, are linearizable. The proof excludes local reads, which may be stale.
+replayed in an independent model. A reply must match the model's at the same revision, a recorded
+write must match its log entry, and revisions must respect real time. If all checks pass, the log is
+a legal order, so the checked requests, including transactions, are linearizable. This proof
+excludes local reads (which may be stale), membership reads, and calls without revisions,
+such as errors and paged listings.
 """
 
 from __future__ import annotations

@@ -227,8 +227,8 @@ def _name_guesses(judgement: Judgement, chain: _Chain) -> None:
 
 
 def _check_gaps(judgement: Judgement, chain: _Chain) -> None:
-    """Check that an unanswered write accounts for each version that was never observed. A write
-    cannot have made a version if that version, or a newer one, was observed before the write began.
+    """Check that an unanswered write accounts for each skipped version above 0. A write cannot have
+    made a version if that version, or a newer one, was observed before the write began.
     """
     tops: dict[int, int] = {}
     for born, version in chain.values:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 CLIENTS: Final = "clients"
-"""The endpoint name that all clients share."""
+"""The endpoint name that all clients share in a cluster's network."""
 Link = tuple[str, str]
 """A connection, as (source host:port, destination host:port)."""
 

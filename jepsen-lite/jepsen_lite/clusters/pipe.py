@@ -189,7 +189,7 @@ class Pipe:
         self._flow()
 
     def _flow(self) -> None:
-        """Unless the path is cut, send the data that is due and schedule the rest."""
+        """If the pipe is open and not cut, send what is due and schedule the rest."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,8 +1,8 @@
 """Changes the clock of another program with libfaketime, which is controlled through a file.
 
 This works for programs that get the time from libc, such as a JVM, but not for Go programs. All
-clocks of the process move together and never backward. Time that was gained remains after the rate
-returns to normal.
+clocks of the process move together, and never backward if SPARE_S covers a rate change's timing
+error. Gained time remains after the rate returns to normal.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def library() -> Path | None:
 
 
 class PreloadedClock:
-    """Controls the clock of one server."""
+    """Controls one server's clock."""
 
     def __init__(self, preloaded: Path, file: Path) -> None:
         """``preloaded`` is libfaketime, and ``file`` its control file."""

@@ -172,8 +172,8 @@ class PowerLoss(_OnDisks):
 
 
 class Corruption(Fault):
-    """Stops some servers (a minority, if the cluster has one), flips bits in their files and
-    restarts them. They must not serve wrong data."""
+    """Stops a minority of the voters (at least one), flips bits in their files and restarts them.
+    They must not serve wrong data."""
 
     name = "corruption"
     summary = "flip bits in the files of a minority of servers, then wipe them"
