@@ -149,8 +149,7 @@ class History:
     is_cut_short: bool = False
     """Whether the file's last line is incomplete."""
     has_times: bool = True
-    """False if the file gave only the order of events. Each time is then an event's position in
-    that order."""
+    """False for Knossos and porcupine files. Each time is then an event's position in the file."""
 
     def add(self, op: Op) -> Op:
         op.id = len(self.ops)

@@ -1,4 +1,4 @@
-"""Runs every combination of workload, fault and size, resuming from a ledger of finished runs."""
+"""Runs combinations of workload, fault and size, resuming from a ledger of finished runs."""
 
 from __future__ import annotations
 

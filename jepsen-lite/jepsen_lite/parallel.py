@@ -107,7 +107,8 @@ def each(
 
     Yields (item, row) as jobs finish, or (item, error text) if a process died without a row.
     ``show`` receives the progress lines of all running jobs whenever one changes. Raises what the
-    work raised. Every child has exited when the generator ends. Call it from the main thread.
+    work raised. Every child has exited when the generator ends, unless a signal interrupts
+    cleanup. Call it from the main thread.
     """
     jobs: dict[Connection, _Job[T]] = {}
     waiting = iter(items)

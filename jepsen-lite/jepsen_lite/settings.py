@@ -21,9 +21,9 @@ class Settings:
     nodes: int = 3
     time_s: float = 60.0
     ok: int = 0
-    """If not 0, extend the run until this many operations have succeeded and every fault has shown
-    an effect. This helps on slow machines. No extension begins after ``run.STRETCH_MAX`` times
-    ``time_s``."""
+    """If not 0, extend a run without ``app`` until this many operations have succeeded and every
+    fault has shown an effect. This helps on slow machines. No extension begins after
+    ``run.STRETCH_MAX`` times ``time_s``."""
     rate: float = 500.0
     workers: int = 0
     """The number of clients, or 0 for the workload's default."""

@@ -186,7 +186,8 @@ The key of a bank ``transfer`` is not counted."""
 
 
 def validate(history: History, model: str) -> None:
-    """Raise HistoryError unless the metadata and every operation fit ``model``."""
+    """Raise HistoryError unless the metadata and every operation fit ``model``. A failed
+    operation's value is not checked."""
     for name, kind in _META.get(model, {}).items():
         if history.meta.get(name) is not None and not kind.accepts(history.meta[name]):
             raise HistoryError(f"line 1: meta.{name}: expected {kind.name}")

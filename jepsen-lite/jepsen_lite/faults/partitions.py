@@ -34,7 +34,7 @@ class _Cut(Fault):
         return [node.name for node in self.cluster.nodes]
 
     def cut(self, pairs: set[Pair]) -> None:
-        """Block exactly these links, and restore any others that this fault had blocked."""
+        """Make this fault block exactly these links. Other faults' blocks remain."""
         self.cluster.network.lay(self, dict.fromkeys(pairs, CUT))
         self._before = {pair: _counts(self.cluster.network.path(*pair)) for pair in pairs}
 

@@ -22,8 +22,8 @@ RECOVERY_S_MAX: Final = 60.0
 POLL_S: Final = 0.2
 BUSY_OK_MIN: Final = 3
 """An injection is idle if fewer operations than this succeed during the injection and the pause
-before it. The pause is included because a fault that removes the quorum can legitimately block all
-operations while it lasts."""
+before it, not counting ``Workload.local_ops``. The pause is included because a fault that removes
+the quorum can legitimately block all operations."""
 IDLE_TOLERATED: Final = 2
 """The number of idle injections that a run always tolerates. A single slow recovery can make that
 many injections idle."""

@@ -77,7 +77,7 @@ class Set(_Below):
 
 
 class Counter(_Below):
-    """Increments counters with compare-and-set. Each increment must apply exactly once."""
+    """Increments counters by compare-and-set. A successful increment must apply exactly once."""
 
     name = "counter"
     model = "counter"
@@ -113,7 +113,7 @@ class Counter(_Below):
 
 
 class Queue(_Below):
-    """A queue of sequential znodes. Every value must be dequeued once, in order."""
+    """A queue of sequential znodes. Every enqueued value must be dequeued once, in order."""
 
     name = "queue"
     model = "queue"
@@ -130,7 +130,7 @@ class Queue(_Below):
             await worker.perform("dequeue", key, None, lambda: self._take(store, key))
 
     async def finish(self, worker: Worker) -> None:
-        """Empty every queue, to reveal lost values."""
+        """Reveal lost values by emptying each queue, unless a dequeue fails."""
         for key in self.keys.used:
             await self.keys.make(worker.store, key, self.path(key))
             while True:
@@ -158,7 +158,7 @@ class Queue(_Below):
 
 
 class Sequence(_Below):
-    """Creates sequential znodes, whose numbers must increase and never be reused."""
+    """Creates sequential znodes. Under each parent, numbers must increase and never repeat."""
 
     name = "sequence"
     model = "sequence"

@@ -1,8 +1,8 @@
 """Elections with ``takeover_s``, which shortens a session's timeout once its connection closes.
 
 A server cannot tell a crash from a connection that a proxy has closed, so the old leader may still
-be alive. To test this, a leader simulates a crash by disconnecting, and keeps running. It must stop
-claiming to lead before its successor is elected.
+be alive. To test this, a leader disconnects but keeps running. Unless there are clock faults, it
+must stop claiming to lead before its successor is elected.
 
 The run's proxies reset both sides of a connection together. With --hosts, an external proxy that
 closes only the server's side can fail the test. The checkers do not limit a takeover's duration.
