@@ -1,6 +1,6 @@
-"""A shell command with all the processes that it starts. Needs Linux's /proc.
+"""A shell command and its descendants, except daemons that detach between scans of Linux's /proc.
 
-If jepsen-lite dies, a watchdog runs this file as a script to kill those processes. The file may
+If jepsen-lite dies, a watchdog runs this file as a script to find and kill them. The file may
 therefore import only the standard library.
 """
 
@@ -117,14 +117,15 @@ class _Descendants:
         return pids | self._family(children) if children else pids
 
     def pause(self) -> None:
-        """Stop every process, including those that are forked meanwhile."""
+        """Stop every process that we may signal, including those forked meanwhile."""
         stopped: set[int] = set()
         while running := self.pids() - stopped:
             _send(running, signal.SIGSTOP)
             stopped |= running
 
     def kill(self) -> None:
-        """Kill every process. They are stopped first, so that none reacts to another's death."""
+        """Kill every process that we may signal. They are stopped first, so that none reacts to
+        another's death."""
         self.pause()
         _send(self.pids(), signal.SIGKILL)
 

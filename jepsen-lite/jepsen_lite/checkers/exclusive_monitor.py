@@ -2,8 +2,8 @@
 
 Reports are read in the order in which they were written, but a copy may write a report late. The
 news that a copy has died may also be late. An overlap therefore counts only once the earlier copy
-is shown to be at work *after* the later one began. Time spent waiting for a write does not count as
-work unless the write is accepted.
+is shown to be at work *after* the later one began. Time spent waiting for a write with an
+``attempt`` report does not count as work unless the write is accepted.
 """
 
 from __future__ import annotations

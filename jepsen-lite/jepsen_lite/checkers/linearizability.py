@@ -64,7 +64,7 @@ class Search:
         """Assign each operation a bit in the masks that record which operations are lifted.
 
         To save memory, the mask of answered operations drops its oldest bits once they are all set.
-        An unanswered operation may never be lifted, which would prevent that, so those operations
+        An unanswered operation might stay unlifted, which would prevent that, so those operations
         have a separate mask.
 
         ``_alike`` maps an unanswered operation to the bit of the previous identical one.
