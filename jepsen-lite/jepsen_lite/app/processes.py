@@ -1,6 +1,6 @@
 """A shell command and its descendants, except daemons that detach between scans of Linux's /proc.
 
-If jepsen-lite dies, a watchdog runs this file as a script to find and kill them. The file may
+If jepsen-lite dies, a watchdog runs this file as a script to kill the process tree. The file may
 therefore import only the standard library.
 """
 
