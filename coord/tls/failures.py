@@ -6,7 +6,8 @@ import ssl
 from typing import Final
 
 HANDSHAKE_RECORD: Final = b"\x16"
-"""The first byte of every TLS connection, and of none of coord's plaintext protocols."""
+"""The first byte of a TLS client hello, unless the hello has the obsolete SSLv2 format. None of
+coord's plaintext protocols starts with it."""
 TLS_REQUIRED: Final = b"\x15\x03\x03\x00\x02\x02\x46"
 """A fatal protocol_version alert. If the client port or peer port requires TLS, this is its reply
 to an unencrypted binary protocol."""

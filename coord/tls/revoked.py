@@ -4,8 +4,9 @@ I/O.
 OpenSSL's own revocation check is not used. That check refuses all of a CA's certificates if the
 CA's list is missing or out of date, and it cannot be repeated for an open connection.
 
-A list stays in force until the same CA replaces it. So a certificate stays revoked if the list's
-file is removed, or is overwritten with an older list or with another CA's list.
+Once loaded while its CA may be trusted, a list stays in force until that CA replaces it. So a
+certificate stays revoked if the list's file is removed, or is overwritten with an older list or
+another CA's list.
 """
 
 from __future__ import annotations
@@ -138,8 +139,8 @@ class Revoked:
             for each in present
             if each.is_void and not each.serials <= applied
         ]
-        """The untrusted CAs whose installed lists have new entries. An entry is new unless an
-        earlier list with a known signer has it."""
+        """The almost certainly untrusted CAs whose installed lists have new entries: those in no
+        earlier list with a known signer."""
         self.source = Source(
             [each.crl for each in saved],
             list(dict.fromkeys(each.signer for each in saved if each.signer)),
