@@ -32,8 +32,8 @@ class Ending:
         self._background.submit(partial(self._work.stop, threading.main_thread(), is_closing=False))
 
     def stop(self, error: BaseException | None = None) -> None:
-        """Tell all work to stop. Afterwards, only this thread and work that is already running may
-        acquire locks or jobs."""
+        """Tell all work to stop. Afterwards, only the thread that called this last and work that is
+        already running may acquire locks or jobs."""
         if not self._background.is_forked:
             begin = partial(self._work.begin_close, threading.current_thread(), error)
             self._background.read_or(partial(begin, is_exit=processes.is_exiting()), None)

@@ -23,8 +23,8 @@ A :class:`Work` is in one of these states, and only ever moves down the list:
              ``_stays`` for a shutdown. The owner's block does not wait for this, but a recipe
              may, in ``wait_own_calls``.
   releasing  ``is_left`` is set but not ``is_abandoned``, so the hold can be released.
-  ended      ``remove`` has taken it out of the table, and it has no ``owner`` again. An explicit
-             release or ``clear`` can skip the states in between.
+  ended      ``remove`` has taken it out of the table, and it has no ``owner`` again. This can skip
+             the states in between, for example after an explicit release or a loss.
 
 The :class:`WorkTable` uses the client's event loop, for the blocking client too. A timer polls
 the work, because the end of a thread cannot be awaited, and a program may cancel all tasks.
@@ -196,7 +196,7 @@ class Work:
         exception ended it."""
         self.cancellations = 0
         """The owner task's ``cancelling()`` count when the work began. The task may have ignored
-        those cancellations, so ``is_cancelled`` counts only later ones."""
+        those cancellations, so ``is_cancelled`` counts only later ones while the task runs."""
         self.calls: set[ExecutorCall] = set()
         self.release: asyncio.Task[None] | None = None
         self._callbacks: list[Callable[[], object]] = []

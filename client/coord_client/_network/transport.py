@@ -165,7 +165,7 @@ async def _open(address: str, port: int, protocol: asyncio.Protocol) -> None:
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         # With IPPROTO_TCP, asyncio sets TCP_NODELAY.
         sock = private_socket(family, socket.IPPROTO_TCP)
-        # IPv6 needs a 4-tuple: on Windows, asyncio treats every 2-tuple as IPv4.
+        # IPv6 needs a 4-tuple: Windows' default event loop treats every 2-tuple as IPv4.
         target = (address, port, 0, 0) if ":" in address else (address, port)
     elif sys.platform == "win32":
         raise OSError("Unix sockets are not supported on this platform")
