@@ -50,7 +50,7 @@ def connect(
     :param client_name: The session's name in the web UI and other diagnostics.
     :param session: If False, the client can connect without a quorum, but supports only
         authentication, :class:`Admin` calls and :attr:`ReadLevel.STALE` reads.
-    :param tls: Encrypts the connections. :func:`tls_context` builds it from certificate files.
+    :param tls: Encrypts all TCP connections. :func:`tls_context` builds it from certificate files.
     :param auth: Up to 16 credentials as for :meth:`Client.add_auth`, such as
         ``[("digest", "user:password")]``. If one is rejected, ``start()`` raises AuthFailedError. A
         ``background`` client closes instead, and later calls raise that error. If a credential is
@@ -60,13 +60,13 @@ def connect(
         :meth:`Client.create` uses :data:`OPEN`.
     :param background: If True, ``start()`` returns immediately and the client keeps connecting for
         as long as it takes. Operations wait for the connection until their timeout.
-    :param takeover_s: If given, for example as 0.8, the session ends that many seconds after this
+    :param takeover_s: If given, such as 0.8, the session ends that many seconds after this
         process dies and its connection closes, so that its locks and other holds pass on quickly.
         In return, a client that loses its connection gives up its holds unless it reconnects in a
         little less than that time. This does not apply to a disconnect that the server announces,
         as when it stops. The value ranges from 0.1 to the session timeout, and is at most 60. A
         child that C code forks without Python's fork hooks keeps the connection open, so in such
-        programs, connect after the fork.
+        programs, connect after the fork. Servers before 0.5.0 ignore this option.
     :param stop_timeout_s: How many seconds the work under a :class:`Hold` may take to end once it
         is told to stop. Cancelling a recipe or leaving the client's block normally waits up to that
         long. The work may have left calls running on other threads. After this time, such calls

@@ -110,8 +110,9 @@ def forget(resource: _Closable | None) -> None:
     """Undo :func:`close_at_exit`."""
     if resource is not None:
         _open.pop(resource, None)
-        # Once the main thread closes a resource during the exit, other threads cannot open clients.
-        # A close on another thread has no such effect: that thread may need a new client to finish.
+        # Once the main thread closes a resource during the exit, other threads cannot start
+        # blocking clients. A close on another thread has no such effect: that thread may need a new
+        # client to finish.
         _exit().has_closed |= is_exiting() and threading.current_thread() is threading.main_thread()
 
 

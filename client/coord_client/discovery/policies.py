@@ -95,7 +95,7 @@ def _fastest(backends: Sequence[Backend], turn: Turn) -> Backend:
 
 
 def _consistent_hash(backends: Sequence[Backend], turn: Turn) -> Backend:
-    """Weighted rendezvous hashing: only the keys of an added or removed instance move."""
+    """Weighted rendezvous hashing: only keys of an added, removed or reweighted instance move."""
     key = _hash(turn.key)
 
     def score(backend: Backend) -> float:

@@ -248,7 +248,7 @@ async def drain(
 ) -> None:
     """Drain an instance until :func:`undrain`, even if it restarts or has not registered yet.
 
-    ``@HOST:PORT`` instead of an id drains every instance with that address.
+    ``@HOST:PORT`` instead of an id drains every instance of the service with that address.
     Raises NoNodeError if the service does not exist.
 
     :param client: The client whose session is used.

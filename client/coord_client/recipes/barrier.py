@@ -98,7 +98,7 @@ class Barrier:
 
 
 class _SeenParticipants:
-    """Remembers the participants that were present at any time since ``enter`` began.
+    """Remembers the participants that were present at any time during one attempt to enter.
 
     ``coord revert`` can restore an old ``round`` znode under a path whose sequence numbers have
     restarted. New participants could then have numbers below the one in ``round``, and seem to be
@@ -140,7 +140,7 @@ class _SeenParticipants:
 
 
 class DoubleBarrier:
-    """Admits ``parties`` participants together, and makes each wait until all have left.
+    """Admits ``parties`` participants together. Each waits in :meth:`leave` until all have left.
 
     The path is reusable: further participants wait for the next round. Each participant needs its
     own DoubleBarrier object.
