@@ -50,7 +50,8 @@ def checked_acl(acl: Iterable[Acl] | None) -> tuple[Acl, ...] | None:
 def check_async_client(client: object) -> None:
     """Raise MisuseError if ``client`` is the blocking client. A mock of the asyncio client passes.
 
-    Otherwise, blocking code could call a recipe's ``acquire()``, never await it, and hold no lock.
+    Without this check, blocking code could call a recipe's ``acquire()``, never await it, and hold
+    no lock.
     """
     if hasattr(client, "__enter__") and not hasattr(client, "__aenter__"):
         raise MisuseError(
@@ -71,9 +72,9 @@ def check_callable(name: str, function: object) -> None:
 def check_function(
     name: str, function: object, *, is_awaited: bool = False, may_yield: bool = False
 ) -> None:
-    """Raise MisuseError unless ``function`` is usable as a callback with one argument.
+    """Raise MisuseError if inspection shows that ``function`` cannot be a one-argument callback.
 
-    Without this check, the mistake might show up only in the log, when the callback is called.
+    Without this check, the mistake might show up only later, in the log.
     ``is_awaited`` allows an async function. ``may_yield`` allows a generator.
     """
     check_callable(name, function)

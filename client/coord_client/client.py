@@ -515,7 +515,8 @@ class Client:
 
     @property
     def hold_until_ms(self) -> int:
-        """The ``clock_ms`` time before which the session cannot time out.
+        """The ``clock_ms`` time before which the session cannot time out, given bounded clock
+        drift.
 
         Do not cache the value. Acknowledged heartbeats advance it. If :func:`connect` was given
         ``takeover_s``, a lost connection can make it earlier.
@@ -842,8 +843,8 @@ class Client:
     ) -> None:
         """Delete a znode. Raises NoNodeError, BadVersionError or NotEmptyError.
 
-        ``recursive`` first deletes its descendants in batches. That is not atomic, and it also
-        deletes descendants that are created concurrently.
+        ``recursive`` first deletes its descendants in batches. That is not atomic: it also deletes
+        concurrently created ones, but raises NotEmptyError if they keep appearing.
 
         :param path: The absolute path of the znode.
         :param version: The expected :attr:`Stat.version`, or -1 for any.
@@ -900,12 +901,12 @@ class Client:
     ) -> WatchStream:
         """Watch a znode and its child list or, with ``recursive``, its whole subtree.
 
-        The stream reports the writes sent after this call. It omits ACL changes and unreadable
-        znodes. With ``values``, it includes the data; see :class:`WatchChange`.
+        The stream reports the writes sent after this call, or a listing if it misses some. It omits
+        ACL changes and unreadable znodes. ``values`` adds the data; see :class:`WatchChange`.
 
-        Entering the stream's block waits until the server has registered the watch. If that takes
-        longer than ``timeout_s`` (None: no limit), it closes the stream and raises
-        OperationTimeoutError. The limit does not apply to the wait for a change.
+        Entering the stream's block waits until the server has registered the watch. After
+        ``timeout_s`` (None: no limit), it closes the stream and raises OperationTimeoutError.
+        Waiting for a change has no limit.
         """
         limit_s = wait_limit_s(timeout_s)
         return WatchStream(self._subscribe(path, recursive, values, listing=False), limit_s)
@@ -920,9 +921,9 @@ class Client:
     ) -> tuple[Listing, WatchStream]:
         """Return a listing and a stream of later changes. Raises NoNodeError.
 
-        The listing has the znode first, then its descendants (only its children without
+        The listing has the znode first, then its readable descendants (only its children without
         ``recursive``). A listing above 10,000 znodes or 1 MiB is read in pages, so an entry may be
-        newer than the listing's revision. To get a consistent copy, apply the stream's changes in
+        newer than the listing's revision. For a consistent copy, apply the stream's changes in
         order.
 
         :param path: The absolute path of the znode.

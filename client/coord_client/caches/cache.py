@@ -238,8 +238,8 @@ class Cache:
     async def wait_current(self) -> None:
         """Wait until the cache has caught up, has failed to load or is closed.
 
-        A server sends a watch's events before any reply that reflects them. A cache that is not
-        stale is therefore as recent as every reply received, and needs no sync.
+        A server sends a watch's events before any reply to a znode read or write that reflects
+        them. A cache that is not stale is therefore as recent as those replies, and needs no sync.
 
         :meta private:
         """
@@ -436,13 +436,13 @@ class ChildrenCache(Cache):
             return self._contents.get(join(self.path, name))
 
     def children(self) -> dict[str, CachedNode]:
-        """Return all children at one revision, by name in sorted order."""
+        """Return the cached children at one revision, sorted by name."""
         snapshot = self.snapshot()
         return {name: snapshot[join(self.path, name)] for name in snapshot.children(self.path)}
 
 
 class TreeCache(Cache):
-    """A local copy of a znode and all its descendants.
+    """A local copy of a subtree, without unreadable znodes and their descendants.
 
     :param client: The client whose session is used.
     :param path: The absolute path of the znode.

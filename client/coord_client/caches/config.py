@@ -270,8 +270,8 @@ class LiveConfig(Generic[T]):
     def value(self) -> T:
         """The last good value. All readers share the object, so do not modify it.
 
-        It can be the default while the znode is unread or invalid; see :meth:`require`. Raises
-        MisuseError in a forked child, which would never see another value.
+        It can be the default while the znode is unread, absent or invalid; see :meth:`require`.
+        Raises MisuseError in a forked child, which would never see another value.
         """
         self._before_read()
         if not self._has_value():
