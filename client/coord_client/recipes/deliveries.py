@@ -72,10 +72,10 @@ class Deliveries:
         self.max_attempts: Final = max_attempts or math.inf
         self._backoff_s = backoff_s
         self._interrupted: dict[str, tuple[int, int]] = {}
-        """This consumer's interrupted attempts by item, as (attempt number, revision of the claim).
+        """Up to _INTERRUPTED_MAX interrupted attempts by item, as (attempt number, claim revision).
 
-        An interrupted attempt is not counted at first, because the cause may be a shutdown. If this
-        consumer gets the item again, it did not shut down, so it then counts that attempt.
+        Such an attempt is not counted at first, because the cause may be a shutdown. If this
+        consumer gets a listed item again, it did not shut down, so it counts that attempt.
         Otherwise an item that always times out would never become a dead letter.
         """
 

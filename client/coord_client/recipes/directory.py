@@ -136,10 +136,10 @@ class Directory:
         before: Iterable[rq.Operation] = (),
         undo: Callable[[Created], Awaitable[None]] | None = None,
     ) -> AsyncIterator[Created]:
-        """Create an ephemeral znode that is kept only if the block succeeds.
+        """Create an ephemeral znode for the block, and keep it afterwards.
 
-        After an error or cancellation, a background task waits for the create's outcome and deletes
-        the znode. ``undo`` is called first, to revert the operations in ``before``.
+        After an error or cancellation, however, a background task waits for the create's outcome,
+        calls ``undo`` to revert the operations in ``before``, and deletes the znode if permitted.
         """
         create = self.create(name, data, mode, before=before)
         creating = self.client.spawn(create, "coord-create-ephemeral")

@@ -42,7 +42,7 @@ class LeaderElection(Lock):
 
     Entering waits until this candidate is elected, and leaving resigns. Leadership survives
     reconnects, server failures and Raft leader changes. It is lost when the session ends or, by the
-    local clock, may have expired, and when someone deletes or changes the leader's znode.
+    local clock, may have expired, and when someone deletes or overwrites the ``holder`` znode.
 
     A loss does not cancel the ``async with`` block. Use :meth:`run_forever` for that.
 

@@ -342,8 +342,8 @@ class Hold(Held):
     def guard(self) -> Guard:
         """Return a condition for ``Transaction.add`` that fails unless this grant is current.
 
-        A guarded write stops waiting for an unreachable cluster when the hold is lost. It raises
-        OperationTimeoutError, whose ``definite`` is False if it may still be applied.
+        This client's guarded writes stop waiting for an unreachable cluster when the hold is lost.
+        They raise OperationTimeoutError, whose ``definite`` is False if they may still be applied.
         """
         return Guard(self.path, self.token)
 
@@ -386,7 +386,7 @@ class Hold(Held):
         self._changed.set()
 
     def tell_to_stop(self) -> None:
-        """Revoke the hold, and warn unless it is released soon.
+        """Revoke the hold, and warn if the work stops slowly.
 
         :meta private:
         """

@@ -189,7 +189,8 @@ class Lock(BaseLock[Hold]):
         """``acl`` applies to every znode that the lock creates.
 
         By default the ephemeral znodes inherit the ACL of ``path``. A missing ``path`` gets the
-        client's ``default_acl``, or else an ACL derived from that of its nearest existing ancestor.
+        client's ``default_acl``, or else one derived from its nearest existing ancestor's ACL.
+        Servers of release 0.1.0 lack inheritance, so everyone may get access instead.
         """
         super().__init__(client, path)
         self._data = data

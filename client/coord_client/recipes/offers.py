@@ -31,7 +31,7 @@ class Offers:
 
     @property
     def names(self) -> KeysView[str]:
-        """The partitions that are on offer."""
+        """The partitions on offer."""
         return self._timers.keys()
 
     def count_failure(self, name: str) -> int:

@@ -165,10 +165,10 @@ class Partitioner:
         removed partition is stopped and released, and one that stays with this member is not
         interrupted. An invalid list raises BadArgumentsError or TooLargeError and changes nothing.
 
-        The list is published in the background. The partitioner's ``acl``, if given, must grant
+        A running member publishes the list in the background. Its ``acl``, if given, must grant
         WRITE for that, or :meth:`run` and :meth:`run_forever` raise NoAuthError.
 
-        :param partitions: The names of the partitions that this member can take. It may be empty.
+        :param partitions: The partition names that this member can take. It may be empty.
         """
         self._client.check_process()
         if self._is_running:

@@ -9,7 +9,7 @@ from coord_client._runtime.log import log
 from coord_client.client import Client
 
 _REPORTED_MAX: Final = 1_000
-"""The most warnings that ``warn_once`` logs for one client. It bounds the log and memory use."""
+"""The most warnings that ``warn_once`` logs per client. It bounds the log and memory use."""
 _PAUSE_ATTEMPT: Final = 6
 """The attempt number for which ``Client.back_off`` sleeps about half a second."""
 

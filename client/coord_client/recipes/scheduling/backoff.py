@@ -1,6 +1,6 @@
 """Delays the claims of a host whose runs fail, so that other hosts go first.
 
-After a failure a host still claims runs, because it may be the only host.
+Unless paused after hung runs, such a host still claims runs, because it may be the only host.
 """
 
 from __future__ import annotations
