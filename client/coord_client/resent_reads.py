@@ -6,10 +6,10 @@ the get would then find nothing. The client therefore looks in the server's hist
 the znode's state just before the first later write. That state is a valid result, because the write
 took effect after the read had begun and before it returned.
 
-A thousand reads can be resent at once, and other clients may have made many changes during the
-outage. A search of all those changes for each read would keep the server busy until the reads time
-out. So the client starts from the znode's own list of changes. A further search is limited to one
-page, unless the later writes changed the znode itself.
+A thousand reads can be resent at once. Searching all of the outage's changes for each read could
+keep the server busy until the reads time out. So the client starts from the znode's own list of
+changes. A further search is limited to one page, unless the later writes changed the znode itself.
+A stat's child counts may stay uncorrected.
 """
 
 from __future__ import annotations

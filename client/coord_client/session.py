@@ -71,8 +71,8 @@ from coord_client.settings import SessionSettings
 OUTPUT_BYTES: Final = 1 << 20
 """A soft limit per ``take_output``, so that encoded requests do not pile up at a slow socket."""
 REFUSALS_BEFORE_MOVING: Final = 4
-"""The client switches hosts after this many consecutive refusals, unless the latest is
-OverloadedError. Refusals during a retry pause do not count."""
+"""The client switches hosts after this many consecutive refusals that start a retry pause,
+unless the latest is OverloadedError."""
 BUSY_ATTACH_MS_MAX: Final = 8_000
 """The upper bound on a handshake's time limit when it is extended for a busy server."""
 ENDED_IDS_KEPT: Final = 64

@@ -39,8 +39,8 @@ _AHEAD_CHECKED_MAX: Final = 16
 the queue again."""
 _last_contended: Final[WeakKeyDictionary[Client, str]] = WeakKeyDictionary()
 """The path of the Lock or LeaderElection that each client last found busy. Normally, one
-transaction joins the queue and takes a free lock. That would probably fail for a recently busy lock,
-so the client joins its queue first, and takes it in a separate step."""
+transaction joins the queue and takes a free lock. That would probably fail for a recently busy
+lock, so the client joins its queue first, and takes it in a separate step."""
 
 
 class _ClientChannel:

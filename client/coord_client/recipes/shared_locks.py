@@ -1,7 +1,8 @@
 """Locks with several holders: the read-write lock and the semaphore.
 
 A contender holds the lock once few enough conflicting contenders are ahead of it. Later contenders
-queue behind it and cannot take the lock away, so no separate ``holder`` znode is needed.
+queue behind it and cannot take the lock away (unless the sequence counter wraps), so no separate
+``holder`` znode is needed.
 """
 
 from __future__ import annotations

@@ -297,7 +297,8 @@ class WorkQueue:
         max_attempts: int | None = None,
         backoff_s: float = BACKOFF_S,
     ) -> None:
-        """``max_attempts`` and ``backoff_s`` apply to this consumer only."""
+        """Consumers share attempt counts and backoffs, but each applies its own ``max_attempts``
+        and ``backoff_s``."""
         if max_attempts is not None:
             checked_int("max_attempts", max_attempts, 1)
         _check_delay(backoff_s, "backoff_s")
@@ -307,7 +308,7 @@ class WorkQueue:
         self._time_ms = 0
         """The latest reading of the cluster's clock."""
         self._offset_ms = math.inf
-        """How far the cluster's clock is ahead of the client's, at most."""
+        """How far the cluster's clock was ahead of the client's when last read, at most."""
 
     def __repr__(self) -> str:
         return repr_of(self, self._dir.path)

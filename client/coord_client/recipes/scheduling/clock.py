@@ -18,7 +18,7 @@ far. Either could hide a clock that is ahead, so runs would be claimed early."""
 
 
 class CheckedClock:
-    """The local wall clock, limited to at most SKEW_S ahead of the cluster's clock.
+    """The local wall clock, limited at each check to SKEW_S ahead of the cluster's clock.
 
     Without this limit, a host could claim tomorrow's run, after which no earlier run could start.
     """
@@ -47,7 +47,7 @@ class CheckedClock:
         return self._directory.client.clock_ms() / 1_000
 
     async def now(self) -> float:
-        """Return the local time, capped at SKEW_S ahead of the cluster's."""
+        """Return the limited local time."""
         before, began = self.local(), self.monotonic()
         if began < self._trusted_until and abs(before - began - self._offset_s) < _ERROR_S:
             return before

@@ -75,7 +75,7 @@ class History:
     """When the schedule took effect. Earlier times do not count as missed."""
     last: int = 0
     """The time up to which runs are recorded. A run can start only if it is due later. Only
-    ``rewind`` lowers this value."""
+    ``rewind`` or deleting the history lowers this value."""
     runs: tuple[RunRecord, ...] = ()
     keep: int | None = None
     """How many entries to show, including archived ones. None if unknown: coord 0.5.0 and older do
@@ -146,7 +146,7 @@ class History:
         """Forget what was recorded for the future while the clocks were ahead.
 
         Entries are dropped only if the first run due after ``now`` is recorded as "missed", which
-        shows that the clocks had jumped ahead. Otherwise the clocks may be behind now, and dropping
+        suggests that the clocks had jumped ahead. Otherwise they may be behind now, and dropping
         entries would start runs twice.
         """
         history = replace(self, since=min(self.since, now))

@@ -104,7 +104,8 @@ class Runner:
     """Claims and executes one job's runs on this host. It cannot be restarted.
 
     The runner registers with its client, so that closing the client waits for a claim in flight.
-    Once a claim commits, no other host can start that run.
+    Once a claim commits, no other host can start that run, unless the history is rewound or
+    deleted.
     """
 
     def __init__(
@@ -427,7 +428,7 @@ class Runner:
     async def _job(
         self, settings: JobSettings, claim: RunRecord, hold: ScheduledRun, due_at: float
     ) -> None:
-        """Execute the run, record the result, and only then release the claim."""
+        """Execute the run, try to record the result, and only then release the claim."""
         began, run = self._clock.monotonic(), RunRecord(claim.scheduled, "missed")
         start_by = due_at + settings.max_delay_s
         self._supervise(hold.work)
