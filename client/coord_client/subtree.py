@@ -70,7 +70,7 @@ class Tree(Deleter, Protocol):
 async def all_names(
     ask: Callable[[Children], Awaitable[Reply]], request: Children, spread: Callable[[], float]
 ) -> list[str]:
-    """Return all child names at one revision, using pages if one reply cannot hold them."""
+    """Return the visible child names at one revision, paging if they exceed one reply."""
     with contextlib.suppress(TooLargeError), handling(TooLargeError):
         names: list[str] = (await ask(request._replace(limit=0))).body[0]
         return names
@@ -178,7 +178,7 @@ async def list_in_pages(client: Tree, subscription: Subscription, path: str) -> 
 
 
 async def walk(client: Tree, path: str, *, recursive: bool, values: bool) -> list[ListedNode]:
-    """List the znode at ``path`` and its children or, with ``recursive``, its whole subtree.
+    """List the znode at ``path`` and its readable children or, with ``recursive``, descendants.
 
     Entries may come from different revisions. Each is at least as new as the session's earlier
     reads.

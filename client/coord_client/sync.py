@@ -307,8 +307,8 @@ class SyncClient:
         """Close the session and disconnect, then wait up to 5 s for pending callbacks.
 
         Callbacks and signal handlers may call this. Does nothing in a forked child. A lock can
-        outlast its ``with`` block if that left code running on other threads. ``close`` then tells
-        the client's lock holders to stop, and may return before the client closes.
+        outlast its ``with`` block if the block left code running on other threads. ``close`` then
+        tells the client's lock holders to stop, and may return before the client closes.
         """
         if (background := self._background) is not None:
             if background.is_forked:
@@ -626,12 +626,13 @@ class SyncClient:
     ) -> SyncStream:
         """Watch a znode and its child list or, with ``recursive``, its whole subtree.
 
-        The stream reports the writes sent after this call, but omits ACL changes and unreadable
-        znodes. With ``values``, it includes the data. Close the stream when done (``with`` does).
+        The stream reports the writes sent after this call, or a listing if missed ones were
+        compacted. It omits ACL changes and unreadable znodes. With ``values``, it includes
+        data. Close it when done (``with`` does).
 
-        ``with stream`` waits until the server has registered the watch. If that takes longer than
-        ``timeout_s`` (None: no limit), the stream closes and OperationTimeoutError is raised. The
-        limit does not apply to the wait for a change.
+        ``with stream`` waits until the server has registered the watch. After ``timeout_s`` (None:
+        no limit), it closes the stream and raises OperationTimeoutError. The limit does not apply
+        to the wait for a change.
         """
         background, inner = self._started()
         stream = background.read(
@@ -650,7 +651,7 @@ class SyncClient:
     ) -> tuple[Listing, SyncStream]:
         """Return a listing and a stream of later changes. Raises NoNodeError.
 
-        The listing has the znode first, then its descendants (only its children without
+        The listing has the znode first, then its readable descendants (only children without
         ``recursive``). Above 10,000 znodes or 1 MiB it is read in pages, so an entry may be newer
         than the listing's revision. Applying the stream's changes in order corrects this.
 
@@ -822,8 +823,8 @@ class SyncClient:
         """Describe an instance of service ``name``. Register it with ``with`` or ``start()``.
 
         Consumers reach it at ``address`` and ``port``, and select it by ``tags``. Some balancing
-        policies use its ``weight``. A ``backup`` is used only if no regular instance is available.
-        Raises BadArgumentsError.
+        policies use its ``weight``. A consumer uses a ``backup`` only if it can use no regular
+        instance. Raises BadArgumentsError.
         """
         background, inner = self._started()
         service = coord_client.Service(
@@ -859,7 +860,7 @@ class SyncClient:
     def catalog(
         self, *, root: str = SERVICES_ROOT, retain_s: float = RETAIN_S
     ) -> coord_client.sync_discovery.SyncCatalog:
-        """Create a view like :meth:`service_view` of all services under ``root``."""
+        """Create a view like :meth:`service_view` of the readable services under ``root``."""
         background, inner = self._started()
         catalog = coord_client.Catalog(inner, root=root, retain_s=retain_s)
         return coord_client.sync_discovery.SyncCatalog(

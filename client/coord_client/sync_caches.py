@@ -257,7 +257,7 @@ class SyncChildrenCache(SyncCache[ChildrenCache]):
         return self._inner.get(name)
 
     def children(self) -> dict[str, CachedNode]:
-        """Return all children at one revision, by name in sorted order."""
+        """Return the cached children at one revision, sorted by name."""
         return self._inner.children()
 
 

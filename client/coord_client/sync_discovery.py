@@ -122,7 +122,7 @@ class SyncServiceView(SyncView[ServiceState]):
 
 
 class SyncCatalog(SyncView[Mapping[str, ServiceState]]):
-    """The instances of all services, kept current. Use ``with`` or ``start()``."""
+    """The instances of all readable services, kept current. Use ``with`` or ``start()``."""
 
     _inner: Catalog
 

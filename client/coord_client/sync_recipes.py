@@ -117,7 +117,8 @@ class SyncHold(SyncHeld):
         super().__init__(background, inner)
         self._inner = inner
         self.token: Final = inner.token
-        """The fencing token. It increases with every grant of an exclusive lock or leadership."""
+        """The fencing token. It increases with every grant of an exclusive lock or leadership,
+        unless a restore lowers the cluster's revision."""
         self.path: Final = inner.path
         """The path of the hold's znode."""
 

@@ -148,9 +148,9 @@ class SyncJob(SyncHold):
     again after the queue's backoff, or becomes a dead letter after its last attempt.
 
     A shutdown that interrupts the block returns the item without a backoff. The attempt is not
-    counted, unless this consumer gets the item again. The same applies once ``is_held`` or
-    ``wait_lost`` has told the block to stop. Ending the block normally then raises GuardError, so
-    call :meth:`ack` in the block if the work is complete.
+    counted, unless the job is lost, the cluster is unreachable or this consumer gets the item
+    again. The same applies once ``is_held`` or ``wait_lost`` has told the block to stop. Ending the
+    block normally then raises GuardError, so call :meth:`ack` first if the work is complete.
     """
 
     _inner: Job
@@ -245,7 +245,7 @@ class SyncWorkQueue(Cancellable):
     def dead_letters(
         self, limit: int | None = None, *, timeout_s: float | None = None
     ) -> list[DeadLetter]:
-        """Return the items that have used up their attempts, oldest first; at most ``limit``."""
+        """Return up to ``limit`` items set aside after their last attempt, oldest first."""
         return self._background.run(self._inner.dead_letters(limit, timeout_s=timeout_s))
 
     def requeue(self, letter: DeadLetter, *, timeout_s: float | None = None) -> str:

@@ -501,8 +501,8 @@ class WatchStream:
 
     If more than 10,000 changes or 16 MiB are unread, the stream pauses until all have been read.
 
-    The stream receives a change before a znode read or write returns a result that reflects it.
-    This is not guaranteed if the stream has paused, or if a listing replaces missed changes.
+    Once registered, the stream receives a change before a znode read or write returns a result that
+    reflects it, unless the stream has paused or a listing replaces missed changes.
     """
 
     def __init__(self, subscription: Subscription, limit_s: float | None = None) -> None:
