@@ -1,1 +1,2 @@
-"""Execute each run of a scheduled command on at most one host, and record the results."""
+"""Execute scheduled commands and record the results. Each run starts on at most one host, unless
+the job's history is rewound or deleted."""

@@ -60,7 +60,8 @@ def reap(options: int = 0) -> list[tuple[int, int]]:
 
 
 def find() -> list[Process]:
-    """All descendants, parents first. A process that is forked meanwhile may be missing."""
+    """The descendants visible in /proc, parents first. One may be missing if it is forked or an
+    ancestor exits meanwhile."""
     children: dict[int, list[Process]] = {}
     for pid in _pids():
         if process := _read(pid):
@@ -82,8 +83,8 @@ def kill() -> None:
     """Send SIGKILL to the descendants that exist now. The caller must repeat until no child is
     left."""
     # A process that forks and exits in a loop changes its PID faster than /proc can be scanned. So
-    # first try the newest PIDs, and kill those that are children of this process. This is safe: the
-    # PID of a child cannot be reused before this process reaps it.
+    # first kill any children among the newest PIDs. This is safe: a child's PID cannot be reused
+    # before this process reaps it.
     with contextlib.suppress(OSError):
         newest = int(Path("/proc/loadavg").read_bytes().split()[-1])
         for pid in range(max(1, newest - _NEWEST_PIDS), newest + _NEWEST_PIDS):

@@ -46,7 +46,7 @@ _TO_GROUP: Final = frozenset(
     for name in ("HUP", "INT", "QUIT", "TERM", "TSTP", "TTIN", "CONT", "WINCH")
 )
 """These signals are forwarded to the job's whole process group, as a shell or terminal would send
-them. Others go to its main process."""
+them. Other forwarded signals go to its main process."""
 
 _MONOTONIC: Final = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_MONOTONIC
 """macOS needs the raw clock, which advances during system suspend and never steps backwards."""

@@ -27,7 +27,7 @@ grace period close to 6.7 s would terminate healthy commands."""
 
 
 class Supervised(Protocol):
-    """A command that is terminated unless its lease is renewed."""
+    """A command that is terminated if its lease is about to expire."""
 
     async def wait(self) -> int | None:
         """Return the command's return code, or None if coord ended or skipped it."""

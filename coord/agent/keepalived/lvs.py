@@ -221,7 +221,7 @@ def _timing(scopes: Scopes) -> Timing:
     else:
         timeout_s = _inherited(scopes, "connect_timeout", 5)
     # The agent has no separate retry delay. Use the mean of keepalived's regular interval and all
-    # its retry delays, so that detecting a failure takes the same total time.
+    # its retry delays, so that detection takes the same total time if checks fail without delay.
     retrying_s = int(retries) * _inherited(scopes, "delay_before_retry", 3 if is_http else 1)
     fall = int(retries) + 1
     interval_s = round((_inherited(scopes, "delay_loop", 60) + retrying_s) / fall, 2)
@@ -229,7 +229,8 @@ def _timing(scopes: Scopes) -> Timing:
 
 
 def _add_urls(found: dict[str, list[str]], host_port: str, scopes: Scopes) -> None:
-    """A real server's first valid URL sets the expected status and Host header for all its URLs."""
+    """A real server's first valid HTTP_GET URL sets the expected status and Host header for all its
+    HTTP checks."""
     for url in scopes[0].take("url"):
         if not (path := url.text("path")):
             url.omit("keepalived ignores a url without a path", is_risk=False)
