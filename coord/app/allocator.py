@@ -11,10 +11,10 @@ _M_ARENA_MAX: Final = -8
 
 
 def use_one_arena() -> None:
-    """Let all threads reuse each other's freed memory. Call it before the first thread starts.
+    """Make glibc's threads share one memory pool (arena), unless MALLOC_ARENA_MAX is set.
 
-    By default, glibc gives threads separate memory pools (arenas). Large flushes of the store run
-    on new threads, so they would add arenas.
+    Call it before starting threads. Large store flushes run on new threads, which would otherwise
+    add arenas instead of reusing freed memory.
     """
     if sys.platform == "linux" and "MALLOC_ARENA_MAX" not in os.environ:
         mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # musl lacks mallopt.

@@ -538,8 +538,8 @@ class Application:
         http_server: HttpServer | None,
         transport: PeerTransport,
     ) -> None:
-        """Transfer leadership, so that writes continue elsewhere. Then end all client connections,
-        so that no request can reach the store. The transfer is skipped if the parent has exited."""
+        """Try to transfer leadership so that writes continue, unless the parent has exited. Then
+        end all client connections, so that no request can reach the store."""
         self._deadline.start()
         self._notifier.tell("STOPPING=1")
         self._notifier.follow(lambda: "stopping")

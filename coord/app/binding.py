@@ -19,7 +19,7 @@ _COMMAND_CHARS_MAX: Final = 120
 
 
 def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False) -> socket.socket:
-    """Bind a socket without listening yet, so that early clients are refused, not ignored.
+    """Bind a socket without listening yet, so that Linux refuses early clients at once.
 
     With ``any_port``, a free port is bound instead, so only the host is checked. Raises
     ConfigError (PortTakenError if the port is in use) or OSError.
@@ -49,8 +49,8 @@ def bind(address: str, purpose: str, node_id: int = 0, *, any_port: bool = False
 def listen(bound: socket.socket, address: str, purpose: str) -> None:
     """Begin to listen. Raises PortTakenError if another process already listens on the port.
 
-    Two processes can bind the same port, but only one can listen. uvloop's ``create_server`` would
-    not report that failure.
+    On Linux, two processes can bind the same address, but only one can listen. uvloop's
+    ``create_server`` would not report that failure.
     """
     try:
         bound.listen()

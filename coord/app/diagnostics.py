@@ -66,8 +66,8 @@ class ProcessInfo:
         return {**self._fixed, **measured, "loopback": self._loopback_operators()}
 
     def _loopback_operators(self) -> LoopbackOperators | None:
-        """Count the clients, except coord's own, that connect through loopback. Return None if
-        loopback does not give operator rights."""
+        """Count the sessions, except the coord command's, that connect through loopback. Return
+        None if loopback does not give operator rights."""
         config, node = self._config, self._node
         if config.auth.required or not node.settings.operators.include_loopback:
             return None

@@ -27,8 +27,8 @@ CONFIG: Final = 78
 
 
 class UnavailableError(ConfigError):
-    """The server cannot start now, but a later attempt with the same settings may succeed. Under
-    systemd, any ConfigError from ``application.run`` is reported as this error."""
+    """The server cannot start now, but a later attempt with the same settings may succeed. If
+    systemd sets NOTIFY_SOCKET, any ConfigError from ``application.run`` becomes this error."""
 
     exit_code = UNAVAILABLE
 

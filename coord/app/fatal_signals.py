@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 def remembered(directory: Path) -> Iterator[CorruptionMarker]:
     """During the block, record faults and aborts in ``directory``, which is created if missing.
 
-    Raises StorageError if nothing can be written there.
+    Raises StorageError if the corruption marker cannot be opened.
     """
     corruption_marker = CorruptionMarker(directory)
     try:

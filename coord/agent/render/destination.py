@@ -69,9 +69,10 @@ class Destination:
 
     @staticmethod
     async def replace(files: Mapping[Destination, bytes]) -> dict[Destination, Path | None]:
-        """Install all of ``files``, or none. Raises ConfigError if a check fails.
+        """Install all of ``files``, or none, barring a crash or a failed rollback.
 
-        Returns for each file the path where a hand-written original was saved, or None.
+        Returns where each file's hand-written original was saved, or None. Raises ConfigError if a
+        check fails.
         """
         old = {file: file.read() for file in files}
         # Checks without a placeholder, such as ``nginx -t``, run after the files are installed.

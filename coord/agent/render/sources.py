@@ -87,7 +87,7 @@ def _is_address(host: str) -> bool:
 
 
 class Sources:
-    """Renders a template, and sets ``changed`` when anything that it read has changed."""
+    """Renders a template. Sets ``changed`` when a service, znode or address it read changes."""
 
     def __init__(
         self,

@@ -410,7 +410,7 @@ class _Group:
         self.members: list[_Renderer] = []
         self.is_reloading = False
         self.lock = asyncio.Lock()
-        """Serializes the group's updates, so that one's check or reload cannot see another's
+        """Serializes the group's updates, so that one update's check or reload cannot see another's
         unchecked files."""
 
     @classmethod

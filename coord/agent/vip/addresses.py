@@ -77,7 +77,7 @@ class Addresses(Resource):
         self._conflict_due = 0.0
         self._has_gained = False
         self._gone_by = 0.0
-        """The time by which the kernel removes the addresses unless renewed."""
+        """When the last renewed address expires at the latest, unless renewed or reconfigured."""
         self._lease_end = 0.0
         self._use(settings.bindings)
         self.update(settings)

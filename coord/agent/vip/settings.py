@@ -81,7 +81,7 @@ class VipSettings:
     bindings: tuple[Binding, ...]
     election: Election
     keeps: bool = False
-    """Whether the holder keeps the addresses while it cannot reach the cluster."""
+    """Whether a disconnected holder keeps the addresses until it learns of a successor."""
     commands: CommandSettings = field(default_factory=CommandSettings)
     announce_s: float | None = None
     """The time between repeated announcements. 0 means none, and None the default."""
