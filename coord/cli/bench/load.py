@@ -68,7 +68,8 @@ class Plan:
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of one workload. Latencies cover only the measured period."""
+    """One workload's result. Latencies cover the requests that succeeded after the warm-up
+    and before the planned end."""
 
     work: str
     seconds: float

@@ -226,7 +226,7 @@ def add_command(target: Target, member: int, dry_run: bool) -> None:
     """Add server MEMBER as an observer, which serves clients but does not vote.
 
     Start the server first, with an empty data directory, --join and this cluster's peer addresses;
-    `coord member list` then shows it as waiting. It stays an observer unless you make it a voter
+    `coord member list` then shows it as waiting. It stays an observer until promoted, for example
     with `coord member promote`. A server started with --observer is added without this command.
     """
     seats = seats_of(_views(target))
