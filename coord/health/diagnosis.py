@@ -348,7 +348,7 @@ def _one_cluster(
 ) -> Diagnosis:
     members = members_of(views)
     voters = [member.id for member in members if member.voter]
-    # A server that knows no members cannot vote, even if it has a voter's id.
+    # No vote counts from a server that knows no members, even with a voter's id.
     voting = [view for view in up if view.id in voters and view.members]
     leader = _leader(voting) if voting else 0
     hidden = hidden_members(views, voting, leader) if believe_links else set()

@@ -36,8 +36,8 @@ Fact = str | LinkFault | Waiting
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
     """A cluster's health. It is ``serving`` if the replies show one cluster, whose leader can
-    commit. To be ``healthy``, it also needs, among other things, every member to follow the leader,
-    be caught up and accept new clients."""
+    commit. ``healthy`` also requires, among other things, that every member follows the leader, has
+    caught up and accepts new clients, connection limits aside."""
 
     serving: bool
     healthy: bool

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 REMEMBERED_S: Final = 15.0
-"""How long a server of another cluster is remembered. While it runs, a new handshake renews the
+"""How long a server of another cluster is remembered. While it is reachable, handshakes renew the
 record every few seconds."""
 SIGHTINGS_MAX: Final = 64
 

@@ -157,7 +157,7 @@ class LinkMeter:
 
     def distance_ms(self) -> int:
         """The link's base latency: its shortest recent round trip. Distance delays every ping,
-        whereas a queue, packet loss or a CPU limit delays only some."""
+        whereas a brief queue, packet loss or a CPU limit delays only some."""
         return min(self._trips_ms, default=0)
 
     def waiting_ms(self, now_ms: int) -> int:

@@ -37,7 +37,7 @@ class LoopbackOperators(TypedDict):
     clients: dict[str, int]
     """The number of application sessions by address. Only the busiest addresses are listed."""
     is_private: bool
-    """Whether the client and peer ports listen only on loopback."""
+    """Whether the client and peer ports are both configured with localhost, ::1 or 127.x.x.x."""
 
 
 class Expiring(TypedDict):

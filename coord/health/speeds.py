@@ -113,8 +113,8 @@ class Survey:
         """Return a voter with a fast link to ``rival`` and a slow one to the leader, provided that
         ``rival`` has fewer slow links overall. Otherwise return 0.
 
-        One slow link does not delay commits, but it does delay the clients of the follower at its
-        other end. A new leader helps those clients only if the link is at fault, not the follower.
+        A slow link delays commits only if the majority needs it, but it does delay its follower's
+        clients. A new leader helps those clients only if the link is at fault, not the follower.
         To show that, the follower's link to ``rival`` must be about as fast as the rival's other
         links.
         """

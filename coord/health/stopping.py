@@ -119,7 +119,8 @@ class StopWait:
 
         Both are copies of ``probes``. ``present`` omits failing links. In ``proven``, servers and
         links must also have worked for the whole lag limit. Where tests run, it also requires a
-        log sync since the wait began, and a link test since the link began to work.
+        log sync since the wait began (unless disk space is short), and a link test since the link
+        began to work.
         """
         if self._began_ms is None:
             self._began_ms = now_ms
