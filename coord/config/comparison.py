@@ -34,7 +34,7 @@ def shared_settings(config: Config) -> dict[str, str]:
 
 
 def security_settings(config: Config) -> dict[str, str]:
-    """The values that only operators may see."""
+    """The values that diagnostics show only to operators."""
     return _reported(config, compared(for_operators=True), unset=NOT_SET)
 
 

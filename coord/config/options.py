@@ -34,9 +34,9 @@ class Option:
     """Whether ``coord doctor`` compares this setting between servers, for example because clients
     or elections depend on it."""
     is_for_operators: bool = False
-    """Whether servers report this setting only to operators."""
+    """Whether diagnostics show this setting only to operators."""
     is_secret: bool = False
-    """Whether the value is never shown, and not accepted as a flag."""
+    """Whether the value is never shown, and refused as a flag unless empty."""
     is_written: bool = False
     """Whether the server writes to this path."""
     advice: str = ""

@@ -97,8 +97,9 @@ def passwd_command(
 ) -> None:
     """Set the password of NAME and disconnect the clients that used the old one.
 
-    A user who logs in with a password can change its own password. Tokens stay valid. Users
-    without a password can use Kerberos. Setting one ends that, unless they opt in with --kerberos.
+    Users who log in with a password, except by SASL, can change their own without --sasl or
+    --kerberos. Tokens stay valid. Users without a password can use Kerberos. With one, they need
+    --kerberos, given now or earlier.
     """
     password = credentials.new_password(name, password_file)
     accounts.call(

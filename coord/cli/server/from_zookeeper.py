@@ -138,8 +138,8 @@ def is_dual_stack() -> bool:
 def is_taken(address: Address) -> bool:
     """Whether a program other than ZooKeeper's AdminServer seems to listen on ``address``.
 
-    The command usually runs beside ZooKeeper, so if the port is busy, an HTTP request checks for
-    the AdminServer. Nothing is sent to an address of another host.
+    The command usually runs beside ZooKeeper, so a busy port gets an HTTP request that checks for
+    the AdminServer. Nothing is sent to another host, unless non-local binding is enabled.
     """
     host = address.host.strip("[]")
     is_v6 = ":" in host
