@@ -207,8 +207,8 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
     followed only to a file inside DIR. A Kubernetes ConfigMap or Secret volume is copied as the
     files that a pod sees. Empty directories, special files and permissions are not copied.
 
-    New znodes inherit their parent's ACL. Below a password-protected parent, they are created one
-    at a time unless you have ADMIN permission on it.
+    New znodes inherit their parent's ACL. They are created one at a time if that ACL is unreadable,
+    grants CREATE without READ and WRITE, or has passwords and you lack ADMIN.
 
     \b
     Example:
@@ -226,9 +226,9 @@ def push_command(target: Target, /, inherit: bool, **options: Any) -> None:
 def pull_command(target: Target, /, directory: str, **options: Any) -> None:
     r"""Copy the znodes below PATH to files in DIR.
 
-    Keeps copying changes until interrupted. A znode with children becomes a directory. Without
-    --in-place, each file is replaced atomically. Symbolic links inside DIR are never followed.
-    Unreadable znodes, /zookeeper and the values of znodes with children are not copied.
+    Keeps copying changes until interrupted. A znode with readable children becomes a directory,
+    without its value. Unless you pass --in-place, each file is replaced atomically. Symbolic links
+    inside DIR are never followed. Unreadable znodes and /zookeeper are not copied.
 
     \b
     Example:

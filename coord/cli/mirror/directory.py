@@ -114,8 +114,8 @@ class Directory:
     def scan_source(self) -> Files:
         """List and read the entries for a push.
 
-        A link to a scanned file counts as that file. All files of a Kubernetes volume come from the
-        same version.
+        A link to a scanned file counts as that file. All files of a Kubernetes volume at or below
+        ``root`` come from one version.
         """
         for _ in range(_SCANS_MAX - 1):
             with contextlib.suppress(FileNotFoundError):

@@ -53,9 +53,9 @@ _NAME_COLUMNS: Final = 14
 def doctor_command(target: Target, fail_on: str, skip: Sequence[str], *, quiet: bool) -> None:
     """Check every server for problems, and suggest a remedy for each.
 
-    One reachable server is enough: it fetches the reports of the others. On an idle cluster, a few
-    sessions are opened and closed to time the disks. No znode is changed. The servers' settings are
-    compared with each other, but the values of secrets are not.
+    One reachable member is enough: it fetches the reports of its connected peers. On an idle
+    cluster, a few sessions are opened and closed to time the disks. No znode is changed. Settings
+    are compared between servers, but the values of secrets are not.
 
     With --json, it prints the worst `level`, the `servers`, and `results`, each of which has a
     `check`, `level`, `message`, `remedy` and `servers`.

@@ -22,7 +22,7 @@ def describe(report: Report) -> tuple[str, str]:
         return "a loopback address makes no client an operator", ""
     if _is_forwarded(report):
         return "a proxy forwarded this command from loopback: its clients are operators", _REMEDY
-    # Ignore the usual local clients if the server listens only on loopback, as `coord dev` does.
+    # Ignore the usual local clients if the client and peer ports use loopback, as in `coord dev`.
     hosts = sorted(it for it in trusted["clients"] if it not in _USUAL or not trusted["is_private"])
     if hosts:
         listed = ", ".join(hosts)

@@ -26,8 +26,8 @@ def serve(directory: Path, file: str, host: str | None, port: int, tls_dir: Path
 
     async def send(request: web.Request) -> web.StreamResponse:
         names = (request.get_extra_info("peercert") or {}).get("subjectAltName", ())
-        # With TLS, admit only server 1. Clients have certificates from the same CA, and reading a
-        # backup bypasses all ACLs.
+        # With TLS, require server 1's certificate, which other servers may share. Clients use the
+        # same CA, and reading a backup bypasses all ACLs.
         if tls_dir and ("URI", "coord://server/1") not in names:
             return web.Response(status=403, text="only server 1 may read the backup")
         if request.query.get("file") != file:

@@ -63,7 +63,7 @@ class CertificateDirectory:
         self._cas: list[Identity] = []
         """The CAs in use: ``_ca``, or both the old and the new CA until a replacement finishes."""
         self._trusted = b""
-        """All of ca.crt, which may hold several CAs."""
+        """All certificates in ca.crt, which may hold several CAs."""
         self._lists: list[revocation.RevocationList] = []
 
     def open_ca(self, *, create: bool) -> Outcome:

@@ -19,8 +19,9 @@ _LEVELS: Final = ("read", "write", "write-acl", "admin")
 def role_group() -> None:
     r"""Manage roles and their grants.
 
-    A grant covers a path and everything below it. ACLs apply too, unless the grant is admin.
-    The built-in role admin has admin access to /, so it can also manage users and the cluster.
+    A grant covers a path and everything below it. ACLs apply too, unless the grant is admin or
+    backup. The built-in role admin has admin access to /, so it can also manage users and the
+    cluster.
 
     \b
     Access levels:
