@@ -1,4 +1,4 @@
-"""``coord acl set --recursive``: give every persistent znode of a subtree the same ACL.
+"""``coord acl set --recursive``: give the non-ephemeral znodes of a subtree the same ACL.
 
 The subtree is read before the first write. Children are written before their parent, because the
 new ACL may lock the user out. After an interruption, the ancestors of the remaining znodes then

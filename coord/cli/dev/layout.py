@@ -100,7 +100,7 @@ class Layout:
         return values
 
     def prepare(self) -> None:
-        """Create the directories. Raises ConfigError if they hold a different cluster's data.
+        """Create the directories. Raises ConfigError if dev.json describes a different cluster.
 
         The data records the members and their addresses, so the port and the number of voters
         cannot change between runs. Observers can be added.

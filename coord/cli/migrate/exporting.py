@@ -59,8 +59,9 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
     r"""Copy the subtree at PATH (default: /) to a file or to ZooKeeper.
 
     `coord load` loads a readable file into a running cluster, `coord import file` creates a new
-    cluster from a binary file, and `coord revert --from` accepts both. Files can be read only by
-    their owner. Ephemeral znodes are left out. For a complete backup of coord, use `coord backup`.
+    cluster from a binary file, and `coord revert --from` accepts both. Only the owner can read
+    files that coord creates. Ephemeral znodes are left out. For a complete backup, use
+    `coord backup`.
 
     --readable keeps values, ACLs and types. The other destinations normally keep values, ACLs,
     versions, sequence counters and quotas, but make container and TTL znodes persistent; binary

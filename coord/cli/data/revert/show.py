@@ -40,7 +40,8 @@ _INDENT: Final = " " * 9
 
 
 def show_text(plan: Plan, name: Callable[[str], str], *, in_full: bool, with_values: bool) -> None:
-    """Print the plan. ``name`` strips the chroot. Long diffs are truncated unless ``in_full``."""
+    """Print the plan. ``name`` strips the chroot. Long diffs are truncated unless ``in_full``;
+    long ACLs are shortened regardless."""
     for item in plan.items if with_values else map(_without_hashes, plan.items):
         details = ", ".join(filter(None, [*_details(item, with_values), item.note]))
         line = f"{item.action:<8} {shown_path(name(item.path))}  ({details})"

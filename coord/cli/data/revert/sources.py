@@ -107,13 +107,13 @@ class Scope:
             self.progress.progress("znodes read from the cluster", count)
 
     async def changed(self, client: Client, moment: Moment) -> Past:
-        """Read the changes since ``moment``, including every acknowledged write."""
+        """Read the changes since ``moment``, including all writes acknowledged before this call."""
         await client.sync(self.path)
         ask = self.excluded.reading(partial(self.ask, client))
         return await history.read_past(ask, self.root, moment, self.recursive, self.on_page)
 
     async def current(self, client: Client) -> dict[str, State]:
-        """Read the current znodes, including every acknowledged write."""
+        """Read the current znodes, including all writes acknowledged before this call."""
         await client.sync(self.path)
         ask = partial(self.ask, client)
         if not self.recursive:
