@@ -5,8 +5,8 @@ asynchronous writes, makes buffered writes and modifies mapped files (even an LM
 freeze blocks each of these.
 
 A restart cannot fix a disk, so the watchdog answers probes to keep the supervisor from restarting
-the server. If the loop is blocked but no thread is waiting for a disk, probes get no answer, so
-that the server is restarted.
+the server. This needs Linux's /proc to show a thread waiting for a disk. Otherwise probes get no
+answer, so that the blocked server is restarted.
 """
 
 from __future__ import annotations

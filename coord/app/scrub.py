@@ -8,7 +8,7 @@ The log and the tree are checked while the server uses them (``coord.store.datad
 taken.
 
 The check of the tree holds a read transaction, which keeps LMDB from reusing pages. Writes can then
-enlarge the tree's file, and the file never shrinks. The check is therefore cancelled if the file
+enlarge the tree's file, and LMDB never shrinks it. The check is therefore cancelled if the file
 grows too much.
 """
 

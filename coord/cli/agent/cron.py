@@ -160,8 +160,9 @@ class CronCommand(TaskCommand):
 def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Task:
     r"""Run COMMAND on SCHEDULE, on one of the hosts that use PATH.
 
-    Start the same command on several hosts. Each scheduled run starts on at most one of them and
-    is never retried. Results and missed runs are recorded below PATH.
+    Start the same command on several hosts. Results and missed runs are recorded below PATH. Unless
+    this history is deleted, or rewound after a clock jump, each scheduled run starts on at most one
+    host and is never retried.
 
     SCHEDULE is 'MINUTE HOUR DAY MONTH WEEKDAY' as in crontab(5), optionally preceded by SECOND,
     or @hourly, @daily, @weekly, @monthly, @yearly, or an interval such as '@every 90s'.

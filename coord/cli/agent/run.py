@@ -72,8 +72,8 @@ def agent_command(file: Path | None, check: bool, **options: Any) -> None:
 
     SIGHUP reloads the file. A changed task applies its new settings without a restart if it can,
     and is restarted otherwise. An invalid file changes nothing. A task that fails is restarted, and
-    the others keep running. At startup, the agent waits for files that the configuration names but
-    that are missing; --check reports them.
+    the others keep running, but a rejected login ends the agent. At startup, the agent waits for
+    missing files that the configuration names; --check reports them.
     """
     ctx = click.get_current_context()
     if ctx.invoked_subcommand:

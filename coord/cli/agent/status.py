@@ -65,18 +65,18 @@ def status_command(file: Path | None, as_json: bool) -> None:
     help="Also stop the vip and elect tasks, so that other hosts take their roles at once.",
 )
 def deregister_command(resign: bool) -> None:
-    """Drain and stop the register tasks of all agents on this host.
+    """Drain and stop the register tasks of all agents that `coord agent status` finds.
 
     The command returns when these tasks have stopped. An agent with register tasks also stops its
-    render tasks, which leave their files as they are. With --resign, the command waits up to 2
-    seconds for the vip and elect tasks. A slower task finishes stopping after the command has
-    returned. A reload starts all these tasks again.
+    render tasks, which leave their files unchanged. With --resign, the command waits up to 2
+    seconds for the vip and elect tasks. A slower task finishes stopping later. A reload starts all
+    these tasks again.
 
     Under systemd, coord-drain.service runs this command with --resign when the host shuts down. Run
     it as the agent's user, or as root for the systemd service. The exit code is 69 if no agent
     answers, or one is too old for this command.
     """
-    # DEREGISTER comes first, because an older agent reads only the first line.
+    # DEREGISTER comes first, because an older agent may read only the first line.
     request = DEREGISTER + RESIGN if resign else DEREGISTER
     deadline = time.monotonic() + _RESIGN_WAIT_S
     while True:
