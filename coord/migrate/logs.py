@@ -29,7 +29,8 @@ _BOUNDARY: Final = _END + bytes(4)
 def transactions(path: Path, reporter: Reporter) -> Iterator[bytes]:
     """The encoded transactions. Raises CorruptionError, OSError.
 
-    An incomplete last record is skipped, as ZooKeeper does: it was never acknowledged.
+    An incomplete last record is skipped, as ZooKeeper does: unless forceSync was off, this log's
+    server never acknowledged it.
     """
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)

@@ -41,9 +41,9 @@ def push(
 ) -> Pushed:
     """Create the subtree, its quotas and its missing ancestors.
 
-    Each version is reproduced by repeated writes, unless it needs more than ``writes_max``. Raises
-    NodeExistsError if the target's ``scope.root`` is not empty. On failure, tries to delete the
-    partial copy, so that the command can be repeated.
+    Up to ``writes_max`` writes reproduce each version in the subtree. The result lists the versions
+    that still differ. Raises NodeExistsError if the target's ``scope.root`` is not empty. On
+    failure, tries to delete the partial copy, to allow a retry.
     """
     root = staging.get(scope.root)
     assert root is not None, "the caller has checked the source"

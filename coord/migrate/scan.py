@@ -1,4 +1,4 @@
-"""Reads the persistent znodes of running servers into the staging table.
+"""Reads the non-ephemeral znodes of running servers into the staging table.
 
 A scan compares every znode's Stat with the table and fetches only those that changed. Watches could
 not replace scans: they do not report ACL changes, and ZooKeeper 3.5 has no recursive ones. The

@@ -48,9 +48,9 @@ class NotKept(NamedTuple):
 
 
 def _data_writes(znode: Znode, version: int) -> Writes:
-    """Yield the writes that raise a data version. Most set an empty value, which is cheap. Each
-    multi ends with the real value, so that readers see no empty value. Encoded values larger
-    than MULTI_BYTES are the exception: only the final write sets them."""
+    """Yield the writes that raise a data version. Most set a cheap empty value, which watches and
+    history can show. Each multi ends with the real value, so that a get returns it. If the encoded
+    value exceeds MULTI_BYTES, only the final write sets it."""
     path, value = packed_buffer(znode.path), packed_data(znode.data)
     empty = path + packed_data(b"")
     last = path + value if len(value) <= MULTI_BYTES else empty

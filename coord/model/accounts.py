@@ -47,7 +47,8 @@ class User(NamedTuple):
     roles: tuple[str, ...] = ()
     password: PasswordHash | None = None
     password_version: int = 0
-    """The ``Accounts.version`` at which the password was set. Never reused for this user name."""
+    """The ``Accounts.version`` of the password's last change or removal, else 0. Never reused for
+    this user name's passwords."""
     sasl: tuple[bytes, ...] = ()
     """DIGEST-MD5 secrets; empty unless the user has opted in."""
     certificate: str = ""
@@ -247,7 +248,7 @@ class Accounts:
         return scope
 
     def _user(self, proven: tuple[Identity, ...]) -> User | None:
-        """The user that logged in, unless it or its credential has been revoked since."""
+        """The logged-in user, unless it is deleted or its non-Kerberos credential is revoked."""
         name = value_of(USER, proven)
         method, _, credential = value_of(PROOF, proven).partition(":")
         user = self.users.get(name)

@@ -4,9 +4,9 @@ An entry's payload is ``stamp ‖ msgpack([kind, session, generation, seq, acked
 The leader adds the stamp: wall_ms and log_ms as unsigned 64-bit integers. The proposing server
 encodes the rest.
 
-``who`` lists the caller's authenticated (scheme, id) pairs, or is None for world:anyone and in
-internal commands. Commands without a session have session = generation = seq = 0. Null data is
-encoded as None.
+``who`` lists a write's (scheme, id) identities, or is None for world:anyone and in the internal
+kinds below. Commands without a session have session = generation = seq = 0. Null data is encoded as
+None.
 """
 
 from __future__ import annotations
