@@ -126,6 +126,10 @@ class ClientConnection(asyncio.Protocol):
     def eof_received(self) -> bool | None:
         if self._conn is not None:
             self._gateway.closed_by_client(self._conn)
+        transport = self._transport
+        if transport is not None and not transport.is_closing():
+            # The caller now closes the transport, which waits for the unsent output.
+            self._set_timer(LINGER_MS, transport.abort)
         return None
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -91,3 +91,21 @@ async def test_a_client_that_reads_gets_all_of_its_answer(
         assert await received(asking) == len(ANSWER)
     async with asyncio.timeout(PATIENCE_S):
         await server.closed.wait()
+
+
+async def test_a_client_that_half_closes_and_does_not_read_is_dropped(monkeypatch):
+    """The loop began the close without a time limit, so the socket and its output stayed."""
+    monkeypatch.setattr(connection, "LINGER_MS", 50)
+    closed = asyncio.Event()
+    link = connection.ClientConnection(None, set(), lambda _: closed.set())
+    ours, theirs = socket.socketpair()
+    monkeypatch.setattr(connection.ClientConnection, "_address_of", lambda *_: "")
+    with theirs:
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: link, ours)
+        try:
+            link.write(ANSWER)
+            theirs.shutdown(socket.SHUT_WR)
+            async with asyncio.timeout(PATIENCE_S):
+                await closed.wait()
+        finally:
+            transport.abort()
