@@ -348,6 +348,8 @@ def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> Steps[dict
     lost = yield from _per_parent(items, "delete")
     lost.subtract((yield from _per_parent(items, "create")))
     expiring = {}
+    # These znodes cannot be replaced, because a child stays until the server deletes it.
+    occupied: set[str] = set()
     for path in reversed((yield from sorted_in_steps(list({*lost, *past.parents})))):
         yield
         state = past.parents.get(path)
@@ -363,6 +365,7 @@ def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> Steps[dict
             then
             and is_ours
             and path not in past.kept
+            and path not in occupied
             and (is_container or (then.mode, then.ttl_ms) != (now.mode, now.ttl_ms))
         ):
             reason = Reason.EMPTIED_CONTAINER if is_container else None
@@ -370,6 +373,7 @@ def _handle_emptied(past: Past, root: str, items: dict[str, Item]) -> Steps[dict
         elif is_container or now.ttl_ms:
             expiring[path] = now
             lost[parent_of(path)] += 1
+            occupied.add(parent_of(path))
     return expiring
 
 

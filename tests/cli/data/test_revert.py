@@ -203,6 +203,17 @@ def test_a_container_that_loses_its_children_is_kept(world, request, was, is_lar
     assert "nothing to revert" in world.revert("/app", good, "-r").stdout
 
 
+def test_a_container_is_not_replaced_while_a_child_waits_to_expire(world):
+    """The revert failed on the remaining child, and blamed a concurrent change."""
+    world.client.create("/app", mode=CreateMode.CONTAINER)
+    world.client.create("/app/ttl", mode=CreateMode.PERSISTENT_TTL, ttl_s=3_600)
+    good = world.make(app=b"old")
+    world.make(app=b"new", app_ttl_x=b"", app_y=b"")
+    shown = world.revert("/app", good, "-r").stdout
+    assert world.tree() == {"/app": (b"old", OPEN), "/app/ttl": (b"", OPEN)}
+    assert "expire   /app  (" in shown
+
+
 def test_parents_that_the_server_will_delete_are_shown(world):
     """Containers above PATH and TTL znodes, but only if no other child stays."""
     client = world.client
