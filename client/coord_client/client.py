@@ -63,9 +63,9 @@ from coord_client.settings import SessionSettings
 from coord_client.statements import ASYNC_ONLY, enterable
 from coord_client.subtree import (
     RACES_MAX,
+    RecursiveDelete,
     all_names,
     create_above,
-    delete_with_all_below,
     list_in_pages,
     set_or_create,
 )
@@ -858,7 +858,7 @@ class Client:
             if not recursive:
                 raise
             with handling(NoNodeError, NotEmptyError):
-                await delete_with_all_below(self, path, version, timeout_s)
+                await RecursiveDelete(self).run(path, version, timeout_s)
 
     def transaction(self) -> Transaction:
         """Start building an atomic transaction."""

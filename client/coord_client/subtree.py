@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Protocol
@@ -116,6 +117,38 @@ async def set_or_create(
                 )
                 return created.stat
     return await client.set(path, data, timeout_s=timeout_s)
+
+
+class RecursiveDelete:
+    """Deletes a subtree. Its error is definite only if no znode can have been deleted."""
+
+    def __init__(self, client: Deleter) -> None:
+        self._client = client
+        self._may_have_deleted = False
+
+    async def run(self, path: str, version: int, timeout_s: float | None) -> None:
+        """Delete the znode at ``path`` and its descendants."""
+        try:
+            await delete_with_all_below(self, path, version, timeout_s)
+        except CoordError as error:
+            if not (error.definite and self._may_have_deleted):
+                raise
+            partial = copy.copy(error)  # Other requests may share this error object.
+            partial.definite = False
+            raise partial from error
+
+    async def children(self, path: str, *, timeout_s: float | None) -> list[str]:
+        """List child names."""
+        return await self._client.children(path, timeout_s=timeout_s)
+
+    async def delete(self, path: str, *, version: int = -1, timeout_s: float | None) -> None:
+        """Delete a znode, and record whether that may have had an effect."""
+        try:
+            await self._client.delete(path, version=version, timeout_s=timeout_s)
+        except CoordError as error:
+            self._may_have_deleted |= not error.definite
+            raise
+        self._may_have_deleted = True
 
 
 async def delete_with_all_below(

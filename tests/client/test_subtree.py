@@ -8,9 +8,10 @@ import pytest
 from click.testing import CliRunner
 
 from coord.cli.root import root
+from coord.model.acl import READ, Acl
 from coord.testing import Cluster
 from coord_client import connect, sync
-from coord_client.errors import NotEmptyError
+from coord_client.errors import NoAuthError, NotEmptyError
 from coord_client.subtree import DELETES_IN_FLIGHT, RACES_MAX
 
 
@@ -55,3 +56,16 @@ async def test_delete_races_with_creates(coord_cluster, monkeypatch, races):
             await client.delete("/top", recursive=True)
             assert not late
             assert await client.exists("/top") is None
+
+
+@pytest.mark.parametrize("deletable", [[], ["/top/a"], ["/top/kept/a"]])
+async def test_a_failed_delete_is_definite_only_if_it_deleted_nothing(coord_cluster, deletable):
+    """The error claimed that the call had no effect, although part of the subtree was gone."""
+    async with connect(coord_cluster.hosts) as client:
+        for path in ["/top/kept/locked/leaf", *deletable]:
+            await client.create(path, make_parents=True)
+        await client.set_acl("/top/kept/locked", [Acl(READ, "world", "anyone")])
+        with pytest.raises(NoAuthError) as raised:
+            await client.delete("/top", recursive=True)
+        assert not any([await client.exists(path) for path in deletable])
+        assert raised.value.definite == (not deletable)
