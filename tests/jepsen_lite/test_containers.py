@@ -35,7 +35,7 @@ elif verb == "ps":
 elif verb == "inspect":
     print(json.dumps(state["networks"] if "Networks" in words[1] else state["state"]))
 elif verb in ("kill", "stop"):
-    state["state"].update(Pid=0, Running=False, ExitCode=137)
+    state["state"].update(Pid=0, Running=False, ExitCode=state.get("ends_with", 137))
 elif verb == "start":
     state["state"].update(Pid=8, Running=True)
 elif verb in ("pause", "unpause"):
@@ -98,6 +98,14 @@ async def test_a_container_is_a_process(container: Container) -> None:
     assert container.is_paused
     container.resume()
     assert not container.is_paused
+
+
+@pytest.mark.parametrize(("code", "is_graceful"), [(0, True), (143, True), (137, False)])
+async def test_a_stop_that_had_to_kill_is_reported(container, fake, code, is_graceful):
+    """The restart fault reported a graceful restart of a server that Docker had killed."""
+    fake.write(ends_with=code)
+    assert await container.terminate() is is_graceful
+    assert await container.terminate()
 
 
 async def test_who_ends_by_himself_is_known(container: Container, fake: FakeEngine) -> None:

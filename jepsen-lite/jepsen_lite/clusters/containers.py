@@ -17,6 +17,8 @@ from jepsen_lite.clusters.process import ServerProcess
 
 PROJECT: Final = "jepsen-lite"
 WITHIN_S: Final = 120.0
+_KILLED: Final = 137
+"""The exit code of a container that SIGKILL ended."""
 
 
 class Engine:
@@ -128,8 +130,10 @@ class Container(ServerProcess):
 
     async def terminate(self, within_s: float = 0.0) -> bool:
         del within_s  # Docker has its own grace period.
+        if not self.is_running:
+            return True
         await self._end("stop")
-        return True
+        return self.exit_code != _KILLED
 
     async def _end(self, how: str) -> None:
         if self.is_running:
