@@ -52,7 +52,7 @@ class CoordError(Exception):
 class RequestError(CoordError):
     """The request failed. It changed nothing, unless ``definite`` is False.
 
-    A call's earlier requests, as in a recursive delete, stay applied.
+    Missing parents that the call created beforehand remain.
     """
 
     definite = True
