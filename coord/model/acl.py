@@ -126,7 +126,8 @@ def load_in_steps(packed: bytes) -> Generator[None, None, tuple[Acl, ...]]:
         return unpack(packed)
     acl = _large.get(packed)
     if acl is None:
-        if len(packed) > 8 * STEP_BYTES:  # Eviction would add too many steps to a shorter load.
+        # For a shorter ACL, evicting in steps would add too many steps, so ``_keep`` does it.
+        if len(packed) > 8 * STEP_BYTES:
             yield from _evict_in_steps()
         unpacker = msgpack.Unpacker(use_list=False)
         unpacker.feed(packed)

@@ -48,7 +48,7 @@ async def read_copy(
     excluded: Exclusions,
 ) -> tuple[Saved, dict[str, State]]:
     """Return the subtree at ``source`` and the current znodes at ``root``, for a copy. Raises a
-    RequestError if the copy is invalid or a read fails."""
+    CoordError if the copy is invalid or a read fails."""
     if is_inside(source, root):
         raise BadArgumentsError(f"cannot copy {source} onto itself or one of its ancestors")
     originals = Exclusions(below(source, relative_to(it, root)) for it in excluded.subtrees.tops)

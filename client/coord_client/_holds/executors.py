@@ -160,7 +160,8 @@ def _frames_in(package: str, error: BaseException) -> list[FrameType]:
 def running_calls() -> set[object]:
     """Markers of the calls that standard thread pools are running or process pools have pending."""
     calls: set[object] = set()
-    with contextlib.suppress(*_UNKNOWN_VERSION):  # busy_threads warns of an unknown version.
+    # A new Python may change the pools' private state. ``busy_threads`` logs the warning for that.
+    with contextlib.suppress(*_UNKNOWN_VERSION):
         frames = _worker_calls()
         for thread in live_threads():
             if (call := frames.get(thread.ident)) and (queue := _queues().get(thread)) is not None:

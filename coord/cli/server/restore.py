@@ -147,7 +147,7 @@ def restore_command(
         )
     show_quarantine(directory, made.set_aside)
     if made.warnings:
-        # If the restore is a mistake, following the advice printed next stops a healthy cluster.
+        # Qualify the advice below. If the restore is a mistake, it could stop a healthy cluster.
         click.echo("  only if the restore is what you intended, despite each warning:")
     if not isolated:
         click.echo("  → stop all servers of the old cluster before this one starts")

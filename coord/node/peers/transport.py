@@ -374,8 +374,9 @@ class PeerTransport:
             dialler.is_down = True
             return False
         if not self._own.cluster_id:
-            # A server without a cluster joins the cluster that it reaches. Dial only the configured
-            # address, because an address that a peer advertised could lead to another cluster.
+            # A server without a cluster joins the cluster that it reaches. Dial only the first
+            # address, which is the configured one unless that is a wildcard. An address that a peer
+            # advertised could lead to another cluster.
             addresses = addresses[:1]
         address = addresses[turn % len(addresses)]
         found: list[str] = []

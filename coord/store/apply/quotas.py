@@ -40,8 +40,8 @@ _COUNTED_BYTES: Final = 1_024
 """``count_subtree`` yields after about COUNTED_AT_ONCE units of work. A znode costs one unit, plus
 one for every _COUNTED_BYTES of its record."""
 _COPY_WEIGHT: Final = 3
-"""``Tree.limited``, the set of paths that have a quota, is copied when it changes. Copying one path
-counts as much work as processing this many bytes of ACLs."""
+"""``Tree.limited``, the set of paths that have a quota, is copied when it changes. Each copied path
+adds this much to ``Tree.acl_bytes``, a work counter that tells apply when to yield."""
 _SHORT_PATH_BYTES: Final = 256
 STATS_SUFFIX: Final = "/zookeeper_stats"
 _QUOTA_ROOT: Final = QUOTA.encode()

@@ -136,11 +136,10 @@ def _check_recovery(history: History, ops: list[Op], monitor: Monitor) -> None:
 
 
 def _may_be_resting(history: History, works: list[Work], waited_s: float) -> bool:
-    """Whether the program may merely be waiting between periodic jobs.
+    """Whether a pause between periodic jobs could explain seeing no work for ``waited_s``.
 
-    The sign of such a program is a copy that ended its work without a fault. But if such a copy
-    once began again within ``waited_s / 2`` with no restart, the jobs are too frequent to explain
-    the wait.
+    A program is assumed to be periodic if a copy ended its work without a fault. But if such a copy
+    once began again within ``waited_s / 2`` with no restart, its pauses are too short.
     """
     on_servers = [fault for fault in history.faults if not fault.name.startswith("app-")]
     resting: dict[object, Work] = {}

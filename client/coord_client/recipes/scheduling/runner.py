@@ -267,7 +267,7 @@ class Runner:
 
     async def _step(self) -> float:
         stored = await store.read_state(self._client, self._directory.path)
-        # ``_rewind`` needs the archived entries too.
+        # ``_rewind`` may drop entries that are far in the future, and some may be archived.
         if stored.history.settled >= self._clock.local() + AHEAD_S:
             stored = await store.read_state(self._client, self._directory.path, with_archive=True)
         if await self._remove_abandoned(stored.active):

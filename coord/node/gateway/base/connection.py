@@ -175,7 +175,8 @@ class Connection:
         ``Liveness.now_ms``, a cached monotonic time that can be slightly old."""
         self.confirmed_ms = 0
         """The time of the session's latest heartbeat that a leader has confirmed, or initially the
-        connection's opening time. In phase ATTACHED, the session's timeout starts no earlier."""
+        connection's opening time. In phase ATTACHED, the session cannot time out before this time
+        plus its timeout."""
         self.identities: tuple[Identity, ...] | None = None
         """The identities that the client has proven, if any. Znode writes carry them."""
         self._identities_here = identities_of_address(address)
