@@ -229,9 +229,9 @@ class Client:
     async def start(self, timeout_s: float | None = None) -> Self:
         """Connect and open the session. A ``background`` client returns without waiting.
 
-        Raises AuthFailedError if a credential is rejected, NoAuthError if a required login is
-        missing, and OperationTimeoutError on a timeout. After a failure, ``start()`` can be called
-        again.
+        Raises AuthFailedError if a credential is rejected, NoAuthError if opening the session
+        requires a login that is missing, and OperationTimeoutError on a timeout. After a failure,
+        ``start()`` can be called again.
         """
         if running_loop() is None:
             raise MisuseError(

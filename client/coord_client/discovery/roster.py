@@ -117,7 +117,8 @@ class Roster:
         }
 
     def restore(self, saved: dict[str, Any], shift_s: float) -> None:
-        """Continue from a :meth:`dump`. Raises as ``Retention.load`` does.
+        """Continue from a :meth:`dump`. Damaged data can raise BadArgumentsError, LookupError,
+        TypeError or ValueError.
 
         If :meth:`put` does not add a saved healthy instance again, the next :meth:`state` may
         retain that instance as lost.
