@@ -59,8 +59,8 @@ class Admin:
     ) -> tuple[dict[str, Any], dict[str, Any]]:
         """Add, promote, demote or remove a member; return the fault tolerance (before, after).
 
-        Raises MembershipError or NotLeaderError if the change is not possible now. The client never
-        retries.
+        Raises MembershipError or NotLeaderError if a server replies that the change is impossible
+        now. The client never retries.
 
         :param action: "add", "promote", "demote" or "remove".
         :param node: The server's id.
@@ -121,7 +121,8 @@ class Admin:
     async def finalize_upgrade(self, timeout_s: float | None = None) -> int:
         """Raise the cluster's feature level despite the setting ``upgrade.hold``; return the level.
 
-        This cannot be undone. Raises MembershipError if a down or outdated member prevents it.
+        This cannot be undone. Raises MembershipError if it is refused because a member is down or
+        outdated.
         """
         (level,) = await self._call(rq.FINALIZE_UPGRADE, kind=Kind.IDEMPOTENT, timeout_s=timeout_s)
         return int(level)
@@ -366,6 +367,8 @@ class Admin:
         self, role: str, path: str, *, force: bool = False, timeout_s: float | None = None
     ) -> None:
         """Remove the role's grant on ``path``. Raises NoNodeError if there is none.
+
+        The built-in role "admin" raises BadArgumentsError.
 
         :param role: The role's name.
         :param path: The root of the subtree. The client's chroot is not added.

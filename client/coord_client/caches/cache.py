@@ -59,7 +59,7 @@ class Cache:
     """The base of NodeCache, ChildrenCache and TreeCache. Use ``async with``.
 
     Reads are local and thread-safe. They keep working while the cache is stale or closed, but raise
-    MisuseError in a forked child.
+    MisuseError before :meth:`start` and in a forked child.
 
     Two reads can see different revisions; use :meth:`snapshot` to read at a single one.
 
