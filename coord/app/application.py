@@ -89,7 +89,8 @@ def run(
 ) -> int:
     """Run a server until it is asked to stop, and return its exit code.
 
-    Startup failures such as a bad setting raise ConfigError or StorageError.
+    Startup failures such as a bad setting raise ConfigError, StorageError or OSError, or end the
+    process.
     """
     if sys.flags.optimize:
         raise ConfigError("coord cannot run under python -O: its safety checks use assertions")
@@ -209,8 +210,8 @@ class Application:
         http: socket.socket | None = None,
         local: socket.socket | None = None,
     ) -> int:
-        """Serve on the bound sockets, and return the exit code. Raises ConfigError or StorageError
-        if startup or shutdown fails. Any other error ends the process."""
+        """Serve on the bound sockets, and return the exit code. A ConfigError or StorageError in
+        this task propagates. Any other error ends the process."""
         try:
             return await self._live(client, peer, http, local)
         except (ConfigError, StorageError):

@@ -71,7 +71,7 @@ class WaitingResponder:
         self, client: socket.socket | None, http: socket.socket | None, quiet_s: float = QUIET_S
     ) -> AsyncIterator[None]:
         """Answer on the bound sockets during the block. Raises ConfigError afterwards if listening
-        failed."""
+        failed, except that uvloop ignores a failed listen(2)."""
         starting = asyncio.create_task(self._start(client, http, quiet_s))
         try:
             yield

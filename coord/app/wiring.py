@@ -91,8 +91,8 @@ def open_store(config: Config, parts: Parts) -> MemberStore:
 
 
 def _refuse_copy(directory: Path, store: MemberStore) -> None:
-    """Raise ForeignDataError if ``directory`` is a copy and the cluster has other members, because
-    a copy may lack acknowledged writes."""
+    """Raise ForeignDataError if ``directory`` is detected as a copy and the cluster has other
+    members, because a copy may lack acknowledged writes."""
     _, membership, _ = store.log.initial_state()
     if len(membership.members) > 1 and origin.is_copy(directory):
         store.close(clean=False)

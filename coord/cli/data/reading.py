@@ -29,8 +29,8 @@ def call(target: Target, level: ReadLevel, body: Callable[[Client], Awaitable[T]
 async def _without_session(target: Target) -> Target:
     """Return a copy of ``target`` that uses no session, or ``target`` if that is not possible.
 
-    Raises OperationTimeoutError if no server is reached in time, and ConfigError if the servers
-    belong to different clusters, which a client without a session does not check.
+    Raises OperationTimeoutError if no server seems reachable and a request timed out. Raises
+    ConfigError if the servers span clusters, which a client without a session does not check.
     """
     from coord.cli.common import ask
     from coord.health import diagnosis, status_views
