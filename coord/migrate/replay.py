@@ -58,8 +58,9 @@ def read_directory(
 ) -> None:
     """Read ZooKeeper's dataDir and, if it is separate, its dataLogDir.
 
-    Raises CorruptionError if it finds damaged or missing transactions, and DirectoryInUseError if
-    the log grows meanwhile (unless ``may_change``). Also raises StorageError and OSError.
+    Raises CorruptionError if it finds damaged or missing transactions in a log that is not
+    changing. If the log changes meanwhile, raises DirectoryInUseError; with ``may_change``, the
+    replay may end early instead. Also raises StorageError and OSError.
     """
     snapshots = _files(data_dir, _SNAPSHOT)
     if not snapshots:

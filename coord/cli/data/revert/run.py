@@ -280,7 +280,7 @@ class _Revert:
                 yield "to avoid this, restrict those znodes in the source, or --exclude them"
 
     def apply(self) -> None:
-        """Write the plan. Raises ResultUnknownError if it fails after an acknowledged write."""
+        """Write the plan. A CoordError after an acknowledged write becomes ResultUnknownError."""
         again, progress = self.source.command(self.scope), self.scope.progress
         noun = "copy" if self.source.is_copy else "load" if self.source.is_load else "revert"
         try:
