@@ -21,7 +21,7 @@ PERMISSIONS: Final = {
 
 
 def parse(text: str) -> Acl:
-    """Parse one entry. Raises BadArgumentsError, which names the wrong part."""
+    """Parse one entry. Raises BadArgumentsError, which names the invalid part."""
     scheme, colon, rest = text.partition(":")
     who, second, letters = rest.rpartition(":")
     if not colon or not second:

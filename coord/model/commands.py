@@ -280,7 +280,8 @@ def stamped(stamp: bytes, command: bytes) -> bytes:
 def decode(payload: bytes) -> tuple[int, int, list[Any]]:
     """Decode to (wall_ms, log_ms, [kind, session, generation, seq, acked, who, *arguments]).
 
-    Raises CorruptionError for a malformed payload, because committed entries must be valid.
+    Raises CorruptionError for a truncated stamp or invalid msgpack, because committed entries must
+    be valid.
     """
     try:
         wall_ms, log_ms = STAMP.unpack_from(payload)

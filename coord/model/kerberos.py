@@ -73,8 +73,8 @@ class Step(NamedTuple):
 class Acceptor(Protocol):
     """Verifies tickets. Verification reads files, so it must run outside the event loop.
 
-    It raises UnverifiedTokenError if a token cannot be verified, AuthFailedError if a genuine
-    ticket is refused, and OverloadedError if the fault is the server's.
+    It raises UnverifiedTokenError if a token cannot be verified, even if the keytab has the wrong
+    key, AuthFailedError if a genuine ticket is refused, and OverloadedError if no keys can be read.
     """
 
     def accept(self, token: bytes) -> Step:
