@@ -120,7 +120,7 @@ class Group:
     async def members(self, timeout_s: float | None = None) -> dict[str, bytes]:
         """Return each member's data by name.
 
-        Raises ForeignPathError if the path contains znodes of another library's recipe.
+        Raises ForeignPathError if the path contains znodes of a recognized kazoo or Curator recipe.
         """
         try:
             listing, stream = await self._client.list_and_watch(
@@ -464,8 +464,8 @@ class GroupView:
     def members(self) -> Mapping[str, bytes]:
         """Each member's data by name. Any thread may read it, without effect on ``wait_changed``.
 
-        Raises ForeignPathError if the path contains znodes of another library's recipe. If the view
-        has failed, for example because the client was closed, raises that error.
+        Raises ForeignPathError if the path contains znodes of a recognized kazoo or Curator recipe.
+        If the view has failed, for example because the client was closed, raises that error.
         """
         self._client.check_process()
         if self._failure is not None:
@@ -496,13 +496,13 @@ class GroupView:
         return self._callbacks.add(callback)
 
     async def wait_changed(self, timeout_s: float | None = None) -> Mapping[str, bytes]:
-        """Wait for a change since the previous call, or since the start; return the members.
+        """Wait for a change since the previous call or the start; return the members.
 
         Tasks wait independently. Several changes may be reported as one. A task's first call waits
         for a change since the latest result that any task received.
 
-        Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or MisuseError if the
-        view is not open.
+        Raises OperationTimeoutError after ``timeout_s`` (None: no limit), or MisuseError instead of
+        waiting if the view is not open.
         """
         return await self.wait_changed_for(asyncio.current_task(), timeout_s)
 

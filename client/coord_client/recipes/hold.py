@@ -457,9 +457,10 @@ class Hold(Held):
     async def hand_over(self, identity: str, timeout_s: float | None = None) -> None:
         """Release to the waiting candidate named ``identity`` (for a lock: with that ``data``).
 
-        Candidates ahead of it move to the end of the queue. Raises GuardError if the hold is
-        lost, and NoNodeError, keeping the hold, if there is no such candidate. If the candidate
-        leaves during the call, the hold may be released as usual: check ``is_held`` after an error.
+        Candidates ahead of it move to the end of the queue. Raises GuardError if the hold was
+        already lost, and NoNodeError, keeping the hold, if there is no such candidate. If the
+        candidate leaves during the call, the hold may be released as usual: check ``is_held`` after
+        an error.
         """
         check_loop(self._loop)
         if self.path == self._contender:

@@ -118,7 +118,7 @@ class Job(Hold):
         """The item's content."""
 
     async def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
-        """Remove the item from the queue. Raises GuardError if the job was lost.
+        """Remove the item from the queue. Raises GuardError if the job was already lost.
 
         ``txn``, an uncommitted transaction, is committed atomically with the removal. After an
         error that is not ``definite``, both may have been committed.
@@ -149,7 +149,8 @@ class Job(Hold):
     async def retry(self, delay_s: float = 0.0, *, timeout_s: float | None = None) -> str:
         """Atomically replace the item with a new one, and return its id.
 
-        The new item starts again at its first attempt. Raises GuardError if the job was lost.
+        The new item starts again at its first attempt. Raises GuardError if the job was already
+        lost.
 
         :param delay_s: How many seconds pass, by the cluster's clock, before the item can be
             delivered.

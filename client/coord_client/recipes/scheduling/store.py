@@ -57,7 +57,8 @@ def directory_of(client: Client, path: str, acl: Iterable[Acl] | None = None) ->
 
 
 async def read_state(client: Client, path: str, *, with_archive: bool = False) -> JobState:
-    """Read a job's state consistently. Raises NoNodeError, or ConfigError for invalid content."""
+    """Read a job's state consistently. Raises NoNodeError if ``history`` is missing, or ConfigError
+    for unparsable content."""
     record = join(path, "history")
     while True:
         node = await client.get(record)
