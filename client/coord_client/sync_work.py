@@ -169,6 +169,7 @@ class SyncJob(SyncHold):
 
     def ack(self, txn: Operations | None = None, *, timeout_s: float | None = None) -> None:
         """Remove the item from the queue. Raises GuardError if the job was lost.
+        A loss mid-call may raise OperationTimeoutError or TransactionError instead.
 
         ``txn``, an uncommitted transaction, is committed atomically with the removal. After an
         error that is not ``definite``, both may have been committed.
@@ -179,6 +180,7 @@ class SyncJob(SyncHold):
         """Replace the item with a new one that is due in ``delay_s`` seconds, and return its id.
 
         The new item starts again at its first attempt. Raises GuardError if the job was lost.
+        A loss mid-call may raise OperationTimeoutError instead.
         """
         return self._background.run(self._inner.retry(delay_s, timeout_s=timeout_s))
 

@@ -37,7 +37,7 @@ class ReloadingContext(ssl.SSLContext):
         return self._renewed or self
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """Create a connection's SSL object from the current context."""
+        """Delegate to the current context."""
         return ssl.SSLContext.wrap_bio(self.current(), *args, **kwargs)
 
     def _reload(self) -> None:

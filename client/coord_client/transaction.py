@@ -33,7 +33,7 @@ Result = Created | Stat | None
 
 
 def checked_mode(mode: object) -> CreateMode:
-    """Return ``mode`` if it is a CreateMode. Raises BadArgumentsError."""
+    """Validate and return ``mode``. Raises BadArgumentsError."""
     if not isinstance(mode, CreateMode):
         raise BadArgumentsError(f"mode must be a coord_client.CreateMode, not {mode!r}")
     return mode
@@ -211,7 +211,10 @@ class Transaction(Operations):
         self.send = send
 
     async def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Apply all operations. If one fails, applies none and raises TransactionError."""
+        """Apply all operations. If one fails, applies none and raises TransactionError.
+
+        Malformed operations raise BadArgumentsError or InvalidAclError instead.
+        """
         return self.committed(await self.send(self.request(), timeout_s))
 
     __enter__ = ASYNC_ONLY

@@ -579,5 +579,5 @@ class WatchStream:
 
 
 def closed_error() -> ConnectionLostError:
-    """Return an error that reports a closed client."""
+    """The error for a closed client."""
     return ConnectionLostError("the client was closed", definite=True)
