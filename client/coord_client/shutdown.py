@@ -49,18 +49,19 @@ def run(
     loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None,
     sigterm_status: int = 0,
 ) -> T:
-    """Run ``main`` as ``asyncio.run`` does, and shut down cleanly on SIGTERM.
+    """Run ``main`` like ``asyncio.run``, and shut down cleanly on SIGTERM.
 
     The signal cancels ``main``, so that its ``async with`` blocks wait for their work, release
-    their locks and close the client. This function then raises ``SystemExit(sigterm_status)``.
-    Pass 143 if an interrupted run should count as failed. Another SIGTERM, a second or more later,
-    kills the process. Ctrl-C also cancels ``main``, and raises ``SystemExit(130)``.
+    their locks and close the client. Unless ``main`` fails, this function then raises
+    ``SystemExit(sigterm_status)``. Pass 143 to count an interrupted run as failed. Another SIGTERM,
+    a second or more later, kills the process. Ctrl-C also cancels ``main``; if that cancellation
+    propagates, it becomes ``SystemExit(130)``.
 
     Raises MisuseError outside the main thread and in a running event loop.
 
     :param main: The program's main coroutine.
-    :param debug: Whether the event loop runs in debug mode, as for ``asyncio.run``.
-    :param loop_factory: A function that creates the event loop, as for ``asyncio.Runner``.
+    :param debug: Sets the event loop's debug mode, as for ``asyncio.run``.
+    :param loop_factory: Creates the event loop, as for ``asyncio.Runner``.
     :param sigterm_status: The exit status after SIGTERM.
     """
     given: object = main

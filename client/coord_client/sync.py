@@ -222,17 +222,18 @@ def connect(
 
 
 class SyncClient:
-    """A session with the cluster, for programs without an event loop. Threads can share it.
+    """A blocking session with the cluster. Threads can share it.
 
     Create it with :func:`connect`. Most operations take ``timeout_s``: None for the client's
     default, ``math.inf`` for no limit. A timeout raises OperationTimeoutError, whose ``definite``
-    is True if the operation certainly had no effect. A denied request raises NoAuthError.
-    Operations raise MisuseError if the client is not open, and in a forked child.
+    is True if the operation certainly had no effect. A denied request raises NoAuthError or, from
+    ``commit``, TransactionError. Operations raise MisuseError in a forked child, and MisuseError or
+    a fatal login error if the client is not open.
 
-    Callbacks run one at a time, in order, so a cache may already be newer than the update that a
-    callback receives. If a callback is 1,000 updates behind, further ones are merged. Methods such
-    as a cache's ``start``, ``wait_for`` and ``close`` can wait for callbacks. Do not call those
-    methods while holding a lock that a callback needs.
+    Callbacks run one at a time, in order, so a cache may already be newer than a callback's update.
+    If a callback is 1,000 updates behind, further ones are merged. Methods such as a cache's
+    ``start``, ``wait_for`` and ``close`` can wait for callbacks. Do not call those methods while
+    holding a lock that a callback needs.
 
     An open client closes at exit. A normal exit first waits for non-daemon threads. After Ctrl-C,
     threads working under a lock or leadership are told to stop when the client's ``with`` block or
@@ -263,8 +264,8 @@ class SyncClient:
         """Connect and open the session. A ``background`` client returns without waiting.
 
         Raises AuthFailedError if a credential is rejected, NoAuthError if a required login is
-        missing, OperationTimeoutError on a timeout, and MisuseError if a signal handler closes the
-        client meanwhile.
+        missing, OperationTimeoutError on a timeout, and MisuseError or ConnectionLostError if a
+        signal handler closes the client meanwhile.
         """
         if self._is_open:
             self._started()[0].check_process()

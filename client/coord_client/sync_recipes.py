@@ -465,7 +465,7 @@ class SyncGroup:
     def members(self, timeout_s: float | None = None) -> dict[str, bytes]:
         """Return each member's data by name.
 
-        Raises ForeignPathError if the path contains znodes of another library's recipe.
+        Raises ForeignPathError if a child's name reveals a kazoo or Curator recipe.
         """
         return self._background.run(self._inner.members(timeout_s))
 
@@ -549,7 +549,7 @@ class SyncGroupView:
 
         A thread's first call waits for a change since the latest call returned in any thread, or
         else since the view was opened. Raises OperationTimeoutError after ``timeout_s`` (None: no
-        limit). Waiting on a view that is not open raises MisuseError.
+        limit). Waiting on a view that is not open raises MisuseError or its earlier failure.
         """
         wait = partial(self._inner.wait_changed_for, threading.current_thread(), timeout_s)
         return dict(self._background.run(self._background.waits.run(wait)))
