@@ -54,7 +54,8 @@ class Feed:
             self._news.set()
 
     def end(self, error: CoordError) -> None:
-        """End the stream. ``next`` raises the first such error once the buffer is empty."""
+        """End the stream with ``error``, unless it has already ended. ``next`` raises the error
+        once the buffer is empty."""
         self._ended = self._ended or error
         self._news.set()
 
