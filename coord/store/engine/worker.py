@@ -23,7 +23,7 @@ class Worker(Protocol):
 
     def run(self, job: Callable[[], T], on_done: Callable[[T | CoordError], None]) -> None:
         """Run ``job``, then post a call of ``on_done`` with its result or CoordError. Any other
-        exception is a bug, and the posted call raises it."""
+        exception (a bug or a raw LMDB error) is raised by the posted call."""
         ...
 
     def wait(self, timeout_s: float) -> bool:

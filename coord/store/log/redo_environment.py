@@ -88,8 +88,8 @@ class RedoEnvironment:
     def __init__(self, engine: Environment, directory: Path, *, read_only: bool = False) -> None:
         """Load the last checkpoint and replay the redo file. Call ``begin`` before writing.
 
-        Raises CorruptionError if stored data is missing or damaged, and StorageError for other
-        failures.
+        Raises CorruptionError on detecting missing or damaged data, and StorageError for other
+        failures. A damaged final record is ignored unless known to be durable.
         """
         self.name = engine.name
         self.failures = engine.failures
