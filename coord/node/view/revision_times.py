@@ -72,8 +72,8 @@ def history_reach(journal: JournalReader, until: int) -> dict[str, int | None] |
     """The oldest ``revision`` and the oldest time, ``wall_ms``, that a revert accepts.
 
     The time is None if the history is empty or a wrong clock makes it uncertain. The result is None
-    if there is no revision yet, or if the history is damaged. Damage raises no error, because
-    status requests call this.
+    if there is no revision yet, or if a read raises StorageError, as for a damaged record. That
+    error is caught because status requests call this, but LMDB's own exceptions propagate.
     """
     wall_ms = None
     try:

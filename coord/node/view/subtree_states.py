@@ -30,7 +30,7 @@ def current_states(
 ) -> Steps[dict[str, Any]]:
     """A page of the znodes that follow the path ``after``. The first page also has the nearest
     existing ancestor of ``root``. Raises NoAuthError if it must list an unreadable non-ephemeral
-    znode. For an ``excluded`` subtree, only its top path is reported."""
+    znode at or below ``root``. For an ``excluded`` subtree, only its top path is reported."""
     authorization.require_role(root, READ, checks.who)
     states: dict[str, dict[str, Any]] = {}
     if after:

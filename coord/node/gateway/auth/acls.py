@@ -28,7 +28,7 @@ def with_acls_resolved(request: Any, conn: Connection) -> Generator[None, None, 
 
     An invalid ACL is replaced by an error message, so that the state machine refuses the operation
     in log order. Expanding ``auth`` entries can make a request a thousand times larger, so
-    TooLargeError is raised as soon as the ACLs exceed the size limit of a write.
+    TooLargeError is raised as soon as the ACLs' estimated size exceeds the limit for a write.
     """
     is_multi = type(request) is rq.Multi
     operations = list(request.operations) if is_multi else [request]
