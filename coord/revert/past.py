@@ -113,7 +113,7 @@ async def read_past(
 ) -> Past:
     """Read the znodes that changed since ``moment``. ``on_page`` gets the number read so far. With
     ``deletes``, only deletes are read, and ``then`` is the state just before a delete. Raises a
-    RequestError, such as CompactedError."""
+    CoordError, such as CompactedError."""
     scope = {"path": path, "recursive": recursive, "until": until, "deletes": deletes}
     past = Past()
     async for page in history_pages(ask, scope, moment):

@@ -161,7 +161,7 @@ class ClientCodec:
 
 
 def decode_message(payload: bytes) -> Incoming:
-    """Raises ProtocolError if the frame is malformed."""
+    """Raises ProtocolError if the frame is malformed. Most body fields go unchecked."""
     try:
         fields = msgpack.unpackb(payload)
         return _message(fields)

@@ -23,9 +23,10 @@ _CHECKED_AT_ONCE: Final = 64
 
 
 def hash_passwords(call: Call, entries: list[Any]) -> Steps[None]:
-    """Replace each digest entry's ``password`` with a hash in its id. Raises CoordError.
+    """Replace each digest entry's ``password`` with a hash in its id, because clients do not know
+    ``zookeeper.digest_algorithm``.
 
-    The server does this because a client does not know ``zookeeper.digest_algorithm``.
+    Raises CoordError, or UnicodeEncodeError for a lone surrogate.
     """
     for number, entry in enumerate(entries, 1):
         if not number % ENTRIES_AT_ONCE:

@@ -63,7 +63,8 @@ def create_arguments(body: _Fields, path: str) -> Steps[tuple[Any, ...]]:
 
 
 def transaction_of(entries: list[Any]) -> Steps[rq.Multi]:
-    """Convert JSON operations to a validated transaction. Raises RequestError."""
+    """Convert JSON operations to a validated transaction. Raises RequestError, or
+    UnicodeEncodeError for a lone surrogate in an ACL."""
     made = []
     # Stop one operation past the limit. That is enough for the transaction to be refused.
     for number, entry in enumerate(entries[: TXN_OPERATIONS_MAX + 1], 1):
