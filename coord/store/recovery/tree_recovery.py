@@ -53,8 +53,8 @@ class TreeRecovery:
 
         A nonempty ``doubt`` is a reason to rebuild regardless of the marker. Raises CorruptionError
         if the data for a rebuild is missing or corrupt. With ``refuses_lost_entries``, it is also
-        raised if the log has lost entries that a safe tree has applied. Raises StorageError for
-        other failures.
+        raised if the log has lost entries that a safe tree has applied. Other storage failures
+        raise StorageError, OSError or an LMDB error.
         """
         self._tree_storage = tree_storage
         self._snapshot_storage = snapshot_storage

@@ -55,7 +55,8 @@ class AppRun(Run):
     _ttl_s = 0.0
 
     async def run(self) -> Result:
-        """Run the test. Raises UnknownFaultError, ClusterError or OSError if setup fails."""
+        """Run the test. Raises UnknownFaultError, ClusterError or OSError if cluster setup fails.
+        Failure to spawn a copy raises an ExceptionGroup."""
         settings = self.settings
         on_copies = faults.select(settings.faults)
         kinds = {t: catalogue.kind_of(t)[0] for t in settings.faults if t not in on_copies}
