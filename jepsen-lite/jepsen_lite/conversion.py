@@ -67,7 +67,7 @@ def _edn_events(text: str) -> Iterator[_Event]:
 
 def _log_events(lines: list[str]) -> Iterator[_Event]:
     """Yield the events in Jepsen log lines. Skip nemesis events and other lines, but raise
-    HistoryError for a damaged event."""
+    HistoryError for an unparsable event."""
     for line, text in enumerate(lines, 1):
         found = _LOG_EVENT.search(text)
         if found and edn.name(found[1]) != "nemesis":

@@ -42,8 +42,8 @@ class _Job(Generic[T]):
         theirs.close()
 
     def news(self) -> Row | str | None:
-        """Receive one message. Returns the work's result, an error text if the child died, or None
-        for a progress line. Raises the exception that the work raised."""
+        """Receive one message. Returns the work's result, an error text if the child died or was
+        cancelled, or None for a progress line. Re-raises the work's other exceptions."""
         try:
             said = self.connection.recv()
         except EOFError:
@@ -106,9 +106,9 @@ def each(
     """Do ``work(item, tell)`` for every item, ``at_once`` of them at a time.
 
     Yields (item, row) as jobs finish, or (item, error text) if a process died without a row.
-    ``show`` receives the progress lines of all running jobs whenever one changes. Raises what the
-    work raised. Every child has exited when the generator ends, unless a signal interrupts
-    cleanup. Call it from the main thread.
+    ``show`` receives the progress lines of all running jobs whenever one changes. Re-raises the
+    work's exceptions, except CancelledError. Every child has exited when the generator ends, unless
+    a signal interrupts cleanup. Call it from the main thread.
     """
     jobs: dict[Connection, _Job[T]] = {}
     waiting = iter(items)

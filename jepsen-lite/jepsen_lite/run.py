@@ -91,7 +91,8 @@ class Run:
         self.directory = settings.out / base
 
     async def run(self) -> Result:
-        """Run the test. Raises ClusterError, UnknownFaultError or OSError if setup fails."""
+        """Run the test. If setup fails, raises ClusterError, UnknownFaultError, OSError, or
+        CalledProcessError from compiling the disk shim."""
         kind = WORKLOADS[self.settings.workload]
         self.directory = make_directory(self.directory)
         workload = kind(
@@ -334,7 +335,7 @@ class Run:
 
 
 def require_client(client: str, cluster: Cluster, user: type[Workload | Fault]) -> None:
-    """Raise ClusterError unless the workload or fault works with this client library."""
+    """Raise ClusterError unless both the cluster and the workload or fault support ``client``."""
     able = [name for name in user.clients if name in cluster.clients]
     if client not in able:
         raise ClusterError(
@@ -370,8 +371,8 @@ def make_directory(path: Path) -> Path:
 
 
 def execute(run: Run) -> Result:
-    """Execute a run in a new event loop. SIGINT or SIGTERM stops the run's servers and raises
-    KeyboardInterrupt or CancelledError."""
+    """Execute a run in a new event loop. SIGINT (unless ignored) or SIGTERM stops the run's servers
+    and raises KeyboardInterrupt or CancelledError."""
 
     async def live() -> Result:
         task = asyncio.current_task()

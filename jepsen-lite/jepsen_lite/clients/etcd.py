@@ -86,7 +86,7 @@ class EtcdStore(Store):
 
     async def _ask(self, call: str, body: Json) -> Json:
         """Send a request to the current endpoint, and pick a random one after an error. Raises
-        UnavailableError if it cannot connect, and InDoubtError for other errors."""
+        UnavailableError if connecting fails, and InDoubtError for any timeout or other error."""
         assert self._session is not None
         address = self._hosts[self._at]
         url = f"http://{address}/v3/kv/{call}"

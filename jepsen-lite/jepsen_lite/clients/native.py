@@ -126,7 +126,7 @@ class NativeStore(Store):
                 await self.client.close()
 
     async def end_session(self) -> None:
-        """Close the session. Raises InDoubtError if the close is not confirmed."""
+        """Close the session. Raises InDoubtError if the session's end is not confirmed."""
         await self.close()
         if not self._session.was_closed:
             raise store.InDoubtError("no reply to the close request")

@@ -50,7 +50,7 @@ class Node(Protocol):
     directory: Path
 
     async def start(self) -> None:
-        """Start its process, without waiting until it serves. A remote node raises ClusterError."""
+        """Start the server without waiting until it serves. A remote node raises ClusterError."""
 
 
 async def take_down(node: Node, owner: object) -> None:
