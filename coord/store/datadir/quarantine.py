@@ -82,9 +82,10 @@ class DirectoryDoctor:
         self._on_part = on_part
 
     def examine(self) -> Diagnosis:
-        """Check the log, the tree and the snapshots. Raises NewerFormatError if one has a newer
-        format, ForeignDataError if a move of the data was interrupted, or StorageError if a check
-        is inconclusive. An unreadable file can count as damaged."""
+        """Check the log, the snapshots and any tree that startup would reuse. Raises
+        NewerFormatError if one has a newer format, ForeignDataError if a move of the data was
+        interrupted, or StorageError if a check is inconclusive. An unreadable file can count as
+        damaged."""
         require_finished(self._directory)
         try:
             return self._examine()

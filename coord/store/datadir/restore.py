@@ -173,9 +173,9 @@ def restore(
     earlier restore normally refuses to serve. With ``confirmed``, the record of that observation is
     discarded.
 
-    Raises ForeignDataError if ``source`` or ``directory`` is unsuitable, CorruptionError if the
-    source is damaged, ConfigError if no safe revision is known, NewerFormatError,
-    DirectoryInUseError or StorageError.
+    Raises ForeignDataError if either directory has unsuitable contents, CorruptionError if the
+    backup, source log or required snapshot is damaged, ConfigError if no safe revision is known,
+    NewerFormatError, DirectoryInUseError or StorageError.
     """
 
     def fill(target: Path) -> Restored:

@@ -34,7 +34,7 @@ ALIGNMENT: Final = 4096
 
 def _open(path: Path) -> tuple[tuple[int, int, int, int], int, int]:
     """Return the system call numbers, the file's descriptor and an eventfd. Raises OSError if the
-    system does not support asynchronous direct I/O."""
+    platform is unsupported or O_DIRECT is refused."""
     calls = _CALLS.get(platform.machine())
     # A Python that was built against an old C library has no eventfd.
     if sys.platform == "linux" and calls is not None and hasattr(os, "eventfd"):
@@ -54,8 +54,9 @@ class DirectFile:
     """
 
     def __init__(self, path: Path, bytes_max: int) -> None:
-        """``bytes_max`` is the size of the largest write. Raises OSError if the operating system or
-        file system lacks asynchronous direct I/O, or a container forbids the calls."""
+        """``bytes_max`` is the size of the largest write. Raises OSError if the platform is
+        unsupported, the file system refuses O_DIRECT, or the kernel or a container refuses
+        io_setup."""
         calls, self._fd, event = _open(path)
         self.event = event
         """An eventfd that becomes readable when the write completes. The caller then calls
