@@ -222,7 +222,7 @@ def connect(
 
 
 class SyncClient:
-    """A blocking session with the cluster. Threads can share it.
+    """A session with the cluster, for programs without an event loop. Threads can share it.
 
     Create it with :func:`connect`. Most operations take ``timeout_s``: None for the client's
     default, ``math.inf`` for no limit. A timeout raises OperationTimeoutError, whose ``definite``
@@ -982,7 +982,10 @@ class SyncTransaction(Operations):
         self._inner = inner
 
     def commit(self, timeout_s: float | None = None) -> list[Result]:
-        """Apply all operations. If one fails, applies none and raises TransactionError."""
+        """Apply all operations. If one fails, applies none and raises TransactionError.
+
+        Malformed operations raise BadArgumentsError or InvalidAclError instead.
+        """
         request = self.request()
 
         async def send(_: Client) -> list[Result]:
