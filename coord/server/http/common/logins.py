@@ -81,7 +81,8 @@ class Logins:
         Raises AuthFailedError for a write with an unknown cookie or a wrong CSRF token.
         """
         login = self._known(request)
-        if request.method in _SAFE or COOKIE not in request.cookies:
+        # A login that ``_token`` finds needs its CSRF token even if ``request.cookies`` misses it.
+        if request.method in _SAFE or (login is None and COOKIE not in request.cookies):
             return login
         if login is None:
             raise AuthFailedError("the login has expired: sign in again, or send no cookie")

@@ -188,3 +188,10 @@ async def test_a_login_says_whether_the_password_was_checked(api: Api) -> None:
     assert not (await sign_in(api))["verified"]
     assert (await sign_in(api, user="root", password="toor"))["verified"]
     assert not (await sign_in(api, user="root", password="tor"))["verified"]
+
+
+async def test_a_login_inside_another_cookie_s_value_needs_its_csrf_token(api: Api) -> None:
+    """Such a cookie authenticated a write, but the check of the CSRF token did not see it."""
+    cookie = (await sign_in(api))["headers"]["Cookie"]
+    quoted = {"Cookie": f'other="a; {cookie}; b"'}
+    assert (await api.ask("POST", "/v1/nodes/x", {"acl": OWN}, headers=quoted)).status == 401
