@@ -194,7 +194,7 @@ class Call:
                     await self.take_turn()
         except TimeoutError:
             raise BadArgumentsError(f"the body did not arrive within {BODY_S:.0f} s") from None
-        except ConnectionError:
+        except OSError:  # This includes TLS errors, which are not ConnectionErrors.
             raise BadArgumentsError("the connection closed before the body had arrived") from None
         except web.RequestPayloadError:
             raise BadArgumentsError("the request body does not match its headers") from None
