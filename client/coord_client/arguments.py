@@ -117,7 +117,8 @@ def ttl_ms_of(mode: CreateMode, ttl_s: float | None) -> int:
         if ttl_s is not None:
             raise BadArgumentsError(f"ttl_s cannot be used with mode {mode.name}")
         return 0
-    ttl_ms = round((ttl_s or 0) * 1_000)
+    exact_ms = (ttl_s or 0) * 1_000
+    ttl_ms = round(exact_ms) if 0 < exact_ms < math.inf else 0  # Infinity and NaN cannot round.
     if not 0 < ttl_ms <= TTL_MS_MAX:
         raise BadArgumentsError(f"mode {mode.name} needs 0 < ttl_s ≤ {TTL_MS_MAX // 1_000}")
     return ttl_ms
