@@ -47,7 +47,7 @@ def status_command(file: Path | None, as_json: bool) -> None:
     """
     ctx = click.get_current_context()
     ctx.find_root().meta["coord.json"] = as_json
-    agents = _find(file)
+    agents, _ = _find(file)
     for number, agent in enumerate(agents):
         if as_json:
             output.json_line(agent)
@@ -80,12 +80,18 @@ def deregister_command(resign: bool) -> None:
     request = DEREGISTER + RESIGN if resign else DEREGISTER
     deadline = time.monotonic() + _RESIGN_WAIT_S
     while True:
-        agents = _find(None, request)
+        agents, denied = _find(None, request)
         has_roles = resign and any(it.get("role_tasks") for it in agents)
         awaits_roles = has_roles and time.monotonic() < deadline
         if not (awaits_roles or any(it.get("register_tasks") for it in agents)):
             break
         time.sleep(_POLL_S)
+    for directory in denied:
+        output.warn(
+            f"permission to use {directory} was denied, so an agent there may still be registered;"
+            " run this command as that agent's user or as root",
+            as_json=False,
+        )
     for agent in agents:
         if "register_tasks" not in agent:
             raise _NoAgentError(f"agent {agent['pid']} is too old to deregister; stop it instead")
@@ -98,15 +104,16 @@ def deregister_command(resign: bool) -> None:
         output.echo("all vip and elect tasks have stopped")
 
 
-def _find(file: Path | None, request: bytes = b"") -> list[dict[str, Any]]:
+def _find(file: Path | None, request: bytes = b"") -> tuple[list[dict[str, Any]], list[Path]]:
+    """Return the agents' statuses, and the directories that this user was not permitted to use."""
     directories = list(dict.fromkeys((state_directory(), SERVICE_DIRECTORY)))
     agents: list[dict[str, Any]] = []
-    refusals = ""
+    denied: list[Path] = []
     for directory in directories:
         try:
             agents += ask_agents(directory, request)
         except PermissionError:
-            refusals += f"; permission to use {directory} was denied"
+            denied.append(directory)
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or error
             text = f"cannot ask an agent in {directory}: {reason}"
@@ -114,10 +121,11 @@ def _find(file: Path | None, request: bytes = b"") -> list[dict[str, Any]]:
     if file is not None:
         agents = [it for it in agents if os.path.realpath(it["config"]) == os.path.realpath(file)]
     if not agents:
+        refusals = "".join(f"; permission to use {it} was denied" for it in denied)
         which = f"no agent for {file}" if file else "no agent"
         text = f"{which} has a socket in {' or '.join(map(str, directories))}{refusals}"
         raise _NoAgentError(text)
-    return agents
+    return agents, denied
 
 
 def _show(agent: dict[str, Any]) -> None:

@@ -59,6 +59,24 @@ def scrape(port):
     }
 
 
+def test_deregister_warns_once_of_agents_that_it_may_not_ask(file, monkeypatch):
+    """It said only that all tasks had stopped, although the service's agent stayed registered."""
+    remaining = [1, 0]
+
+    def ask_agents(directory, request):
+        if str(directory) == "/var/lib/coord-agent":
+            raise PermissionError
+        return [{"pid": 1, "register_tasks": remaining.pop(0)}]
+
+    monkeypatch.setattr("coord.cli.agent.status.ask_agents", ask_agents)
+    monkeypatch.setattr("coord.cli.agent.status._POLL_S", 0)
+
+    result = CliRunner().invoke(root, ["agent", "deregister"])
+
+    assert (result.exit_code, result.stdout) == (0, "all register tasks have stopped\n")
+    assert result.stderr.count("warning: permission to use /var/lib/coord-agent was denied") == 1
+
+
 @pytest.mark.integration
 def test_status_and_metrics_follow_the_agent(coord_cluster, file):
     """Through a failed reload, an outage and the agent's death."""
