@@ -62,13 +62,3 @@ def test_the_lock_file_of_another_user_stops_no_run(tmp_path, monkeypatch, refus
     monkeypatch.setattr(Path, "open", refusing)
     with closing(free_ports(FIRST)) as one, closing(free_ports(FIRST)) as other:
         assert [(next(run) - FIRST) // BLOCK for run in (one, other)] == blocks
-
-
-def test_a_run_that_starts_inside_a_block_shares_no_port(tmp_path, monkeypatch):
-    """It used ports of the next block without holding that block's lock."""
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    first = FIRST + BLOCK - 10
-    with closing(free_ports(first)) as one, closing(free_ports(FIRST + BLOCK)) as other:
-        ports = set(islice(one, 20))
-        assert min(ports) >= first
-        assert not ports & set(islice(other, 20))

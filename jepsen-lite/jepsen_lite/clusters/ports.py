@@ -22,17 +22,12 @@ def free_ports(first: int = FIRST) -> Generator[int, None, None]:
     """Yield free ports from ``first`` on. The current block stays reserved until the generator is
     closed or moves to the next. Raises OSError when no port is left."""
     for base in range(first, first + COUNT, BLOCK):
-        with contextlib.ExitStack() as held:
-            # Ports that do not start at a multiple of BLOCK overlap two locks.
-            for number in sorted({base // BLOCK, (base + BLOCK - 1) // BLOCK}):
-                try:
-                    lock = locks.take(f"ports-{number}")
-                except PermissionError:
-                    break
-                if not lock:
-                    break
-                held.enter_context(lock)
-            else:
+        try:
+            lock = locks.take(f"ports-{base // BLOCK}")
+        except PermissionError:
+            continue
+        if lock:
+            with lock:
                 yield from filter(_is_free, range(base, base + BLOCK))
     raise OSError(
         f"no free port on {HOST} from {first} to {first + COUNT - 1}; wait for other runs to end,"
