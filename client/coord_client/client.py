@@ -97,7 +97,7 @@ class Client:
 
     A request's ``timeout_s`` is None for the client's default (except in ``watch``), or
     ``math.inf`` for no limit. A timeout raises OperationTimeoutError, whose ``definite`` is True if
-    the operation certainly had no effect.
+    the operation certainly was not applied.
 
     For throughput, make concurrent calls. Up to 1,024 requests (256 writes) are in flight and
     16,384 are queued; further calls normally raise OverloadedError. Cancelling a call does not

@@ -226,7 +226,7 @@ class SyncClient:
 
     Create it with :func:`connect`. Most operations take ``timeout_s``: None for the client's
     default, ``math.inf`` for no limit. A timeout raises OperationTimeoutError, whose ``definite``
-    is True if the operation certainly had no effect. A denied request raises NoAuthError or, from
+    is True if the operation certainly was not applied. A denial raises NoAuthError or, from
     ``commit``, TransactionError. Operations raise MisuseError in a forked child, and MisuseError or
     a fatal login error if the client is not open.
 

@@ -21,7 +21,8 @@ class CoordError(Exception):
     zookeeper_code: ClassVar[int] = -1
     """The error's number in ZooKeeper's protocol."""
     definite: bool = False
-    """True if the operation certainly had no effect, so that a retry is safe."""
+    """True if the operation certainly was not applied, so that a retry is safe. Missing parents
+    that the call created beforehand may remain."""
     limit: str = ""
     """On the server, the name of the limit that caused the error, for its log and metrics."""
     cause: str = ""

@@ -71,7 +71,8 @@ RESULT_BYTES_KEPT_MAX: Final = 4 * MIB
 memory."""
 RESULTS_AFTER_END_MS: Final = 10 * 60 * 1_000
 SECRET_BYTES: Final = 16
-"""Same length as ZooKeeper's session password, so that both protocols can carry it."""
+"""The length of a session's secret. It equals that of ZooKeeper's session password, so that both
+protocols can carry the secret."""
 
 # --- history ------------------------------------------------------------------------------------
 JOURNAL_BLOCK_ENTRIES: Final = 64

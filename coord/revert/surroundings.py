@@ -26,7 +26,8 @@ Ask = Callable[[rq.Request], Awaitable[tuple[Any, ...]]]
 _ATTEMPTS_MAX: Final = 3
 """How many times to try reading the history, which can be compacted during the read."""
 _LOOKUPS_MAX: Final = 200
-"""The most znodes whose history is looked up one by one. For more, the subtree's is scanned."""
+"""The most znodes whose history is looked up one by one. If there are more, the whole subtree's
+history is scanned."""
 
 
 async def _at_once(steps: Steps[T]) -> T:

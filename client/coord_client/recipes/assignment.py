@@ -54,8 +54,8 @@ def may_stay(
     owner's znode is deleted.
     """
     before = set[str]().union(*set(earlier.values()))
-    # An empty list decodes to "", which is not a partition. A wanted partition does not count as
-    # removed, because all members may be offering it at once.
+    # A member's empty list is read back as {""}, so ignore that name. A wanted partition does not
+    # count as removed, because all members may be offering it at once.
     added, removed = owners.keys() - before - {""}, before - owners.keys() - wanted - {""}
     if added or removed or earlier.keys() != lists.keys() or len(set(lists.values())) == 1:
         return set()

@@ -249,7 +249,8 @@ class Hold(Held):
         self.path = record.path
         """The path of the hold's znode."""
         self.token = record.stat.mzxid
-        """The fencing token, a revision. It increases from one exclusive holder to the next."""
+        """The fencing token, a revision. It increases from one exclusive holder to the next, unless
+        a restore lowers the cluster's revision."""
         self.error_type: str | None = None
         """The class name of the exception that ended a leader's work, for the tracing span.
 

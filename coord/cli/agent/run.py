@@ -98,7 +98,8 @@ def agent_command(file: Path | None, check: bool, **options: Any) -> None:
 
     first = load(may_wait=not check)
     if not check:
-        signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Reloading must also work under nohup.
+        # nohup ignores SIGHUP, and an ignored SIGHUP gets no handler. Reset it to allow reloads.
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
         context.run(_Agent(file.absolute(), first, load, context.opener(), typed).run())
         return
     for each in first.tasks:

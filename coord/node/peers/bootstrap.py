@@ -350,8 +350,8 @@ class Bootstrapper:
         """The chosen cluster's id, or b"" while undecided."""
 
     def start(self) -> None:
-        """Make the first attempt to decide. Call this before any peer connects, because it may
-        withdraw the hello's consent to a bootstrap."""
+        """Make the first attempt to decide. Call this before any peer connects: peers take the
+        hello's ``initial`` digest as consent to a bootstrap, and this call may remove it."""
         self._consider()
 
     def end_discovery(self) -> None:

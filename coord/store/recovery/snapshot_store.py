@@ -280,8 +280,8 @@ class SnapshotStore:
         self._checks_to_retry = RETRY_CHECKS
 
     def _prune(self) -> None:
-        """Delete kept snapshots except the newest two and those marked as being sent since
-        the last call. Delete partly received ones, except the latest if it is ahead of the tree."""
+        """Delete the verified snapshots, except the newest two and those marked as being sent since
+        the last call. Delete incomplete files, except the latest if it is ahead of the tree."""
         self._sent_before, self._sent = self._sent, set()
         for meta in self._storage.kept()[KEPT:]:
             if meta.checksum not in self._sent_before:

@@ -181,8 +181,8 @@ class SpaceGuard:
     def _measure_headroom(self, free: int, written: int) -> None:
         """Update ``headroom_bytes``. ``written`` is the log's growth since the last measurement.
 
-        The headroom leaves room for two snapshots, because older ones can be deleted. That room
-        includes the stored snapshots, so their size is first added to the free space.
+        Room is set aside for two snapshots, because a new one is written while the previous one
+        exists. Stored snapshots occupy that room, so their size is first added to the free space.
 
         A deleted snapshot frees its space gradually, so the measured space is too low for a while.
         During that time, the available space is assumed to shrink by at most twice ``written``:

@@ -32,7 +32,7 @@ _STANDBY_EXIT_S: Final = 3.0
 """The time from SIGTERM to SIGKILL in the STANDBY fault. A standby has no work to finish, and many
 programs ignore SIGTERM while they wait for their lock."""
 _REACT_S: Final = 2.0
-"""Time for a copy to join the lock's queue once it has connected, or to act on a change in it."""
+"""The time for a connected copy to join the lock's queue, or to react to a change in that queue."""
 
 
 class Kind(NamedTuple):

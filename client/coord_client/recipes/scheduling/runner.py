@@ -61,7 +61,8 @@ _abandoned: Final[set[asyncio.Future[RunRecord]]] = set()
 
 
 class ScheduledRun(Hold):
-    """A hold on one run of a scheduled job. Its ``token`` is greater than that of earlier runs."""
+    """A hold on one run of a scheduled job. Its ``token`` is greater than that of earlier runs,
+    unless a restore lowers the cluster's revision."""
 
     def __init__(self, client: Client, record: Created, due: datetime) -> None:
         super().__init__(client, record, record.path)

@@ -59,8 +59,8 @@ class Options:
 
     @property
     def keep(self) -> Reason | None:
-        """The reason shown for keeping a znode that a readable export or the source of a copy
-        lacks. None with ``--delete``."""
+        """The reason shown when an existing znode is kept although the source lacks it.
+        None with ``--delete``."""
         return None if self.delete else Reason.NOT_IN_SOURCE
 
     def words(self) -> list[str]:

@@ -99,7 +99,7 @@ def word_of_code(code: int) -> str:
 
 def refusal(error: CoordError) -> web.Response:
     """Build the response for an error. Its JSON member ``definite`` is true if the failed operation
-    certainly had no effect."""
+    certainly was not applied."""
     known = (_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
     status = next(known, HTTPStatus.INTERNAL_SERVER_ERROR)
     more: dict[str, Any] = {"code": word_of(type(error)), "definite": error.definite}

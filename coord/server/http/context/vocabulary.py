@@ -118,7 +118,7 @@ class Vocabulary:
 
     def __init__(self, routes: Collection[Route]) -> None:
         self.names: set[str] = set()
-        """Keys, parameters and condition operations that non-GET routes take."""
+        """The names that non-GET routes accept: keys, parameters and operations like ``check``."""
         self._places: dict[str, list[tuple[Route, str]]] = {}
         for route in routes:
             for name, place in _places(route):
