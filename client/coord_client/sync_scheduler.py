@@ -33,7 +33,8 @@ class SyncScheduledRun(SyncHold):
 
 
 class SyncScheduler(Cancellable):
-    """Starts each run of a job in at most one of the processes that use its path.
+    """Starts each run of a job in at most one process that uses its path, unless the history is
+    rewound or deleted.
 
     :meth:`cancel` makes ``run_forever`` return once the active runs have ended. A run that hangs
     past ``max_runtime_s`` may be abandoned instead.

@@ -171,7 +171,7 @@ def _from_environment(environment: Mapping[str, str], problems: list[str]) -> _L
 
 
 def _from_flags(flags: Mapping[str, tuple[Any, str]], problems: list[str]) -> _Layer:
-    """Read the flags. Reject secrets, because any process can read a command line."""
+    """Read the flags. Reject non-empty secrets, because any process can read a command line."""
     layer: _Layer = {}
     for key, (value, name) in flags.items():
         if OPTIONS[key].is_secret and value:

@@ -401,8 +401,9 @@ class Operators:
     ) -> None:
         """Allow operators, and allow the user ``owner`` to manage its own password or tokens.
 
-        ``password_user`` is the caller's name if it logged in by password. A token login is not
-        enough, because a thief could then create credentials that outlive the stolen token.
+        ``password_user`` is the caller's name if it logged in by password, except by SASL. A token
+        login is not enough, because a thief could then create credentials that outlive the stolen
+        token.
         """
         if not owner or owner != password_user:
             self.require(who, address)

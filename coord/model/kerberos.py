@@ -29,7 +29,8 @@ _MECHANISM: Final = bytes.fromhex("06092a864886f7120102020100")
 
 
 class UnverifiedTokenError(AuthFailedError):
-    """The token cannot be verified. It may be forged, so login throttling treats it as a guess."""
+    """The token cannot be verified. It may be forged, so login throttling treats it as a guess,
+    unless its ticket was recently counted."""
 
 
 def ticket_id(token: bytes) -> bytes:

@@ -163,7 +163,8 @@ ADMIN: Final[dict[int, AdminDeclaration]] = {
     rq.WHY_SESSION: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
     rq.RESULT_OF: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
     rq.SESSIONS: AdminDeclaration(Effect.READ, Caller.LOGGED_IN, waits_for_events=True),
-    # Users may manage their own password and tokens. Otherwise these handlers require an operator.
+    # Users who log in with a password, except by SASL, may manage their own password and tokens.
+    # Otherwise these handlers require an operator.
     rq.ACCOUNTS: AdminDeclaration(Effect.SENSITIVE_READ, Caller.LOGGED_IN),
     rq.ACCOUNT_CHANGE: AdminDeclaration(Effect.CLUSTER_CHANGE, Caller.LOGGED_IN),
     # Auditing BACKUP is enough, because BACKUP_READ needs the checksum that BACKUP returns.

@@ -1,8 +1,9 @@
 """Detects the protocol of a new client connection from its first bytes.
 
 A ZooKeeper handshake starts with 0x00, the high byte of its length. A four-letter word is ASCII,
-and TLS starts with 0x16. The native hello starts with 0x89 to differ from all three. Like PNG's
-signature, it contains CR LF to reveal newline translation. Any other connection is closed.
+and TLS starts with 0x16, except in the obsolete SSLv2 format. The native hello starts with 0x89 to
+differ from all three. Like PNG's signature, it contains CR LF to reveal newline translation. Any
+other connection is closed.
 """
 
 from __future__ import annotations

@@ -205,9 +205,9 @@ class Partitioner:
         """Like :meth:`run`, but continue until cancelled or the client closes.
 
         If ``work`` returns or raises, its partition is released and started again after a pause,
-        while other partitions go on. While ``work`` keeps failing, the failures are logged and the
-        pause grows to 30 seconds. Permanent errors of the partitioner itself, such as NoAuthError
-        and ForeignPathError, are raised.
+        while other partitions go on. While ``work`` keeps failing, the failures are normally logged
+        and the pause grows to 30 seconds. Permanent errors of the partitioner itself, such as
+        NoAuthError and ForeignPathError, are raised.
 
         After three failures in a row, not counting outages, the partition is left to the other
         members that list it, for a time that grows from one minute to eight. The partitioner's

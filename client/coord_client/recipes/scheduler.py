@@ -35,7 +35,8 @@ Work = Callable[[ScheduledRun], Awaitable[object]]
 
 
 class Scheduler:
-    """Starts each run of a job in at most one of the processes that use ``path``.
+    """Starts each run of a job in at most one process that uses ``path``, unless the history is
+    rewound or deleted.
 
     ``await Scheduler(client, "/cron/report", every_s=60).run_forever(work)``
 

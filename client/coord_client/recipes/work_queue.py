@@ -91,8 +91,9 @@ class Job(Hold):
     A shutdown normally returns the item at once and does not count as an attempt.
 
     The item is returned without a backoff if the block ends after ``is_held`` or ``wait_lost`` has
-    reported a request to stop. That attempt is not counted unless this consumer gets the item
-    again. If such a block ends without an exception, GuardError is raised.
+    reported a request to stop. That attempt is not counted unless the job is lost, the cluster is
+    unreachable or this consumer gets the item again. If such a block ends without an exception,
+    GuardError is raised.
 
     Call :meth:`ack` in the block if the work is complete although it was told to stop.
     """

@@ -88,6 +88,8 @@ def elect_command(
     \b
     Environment of COMMAND:
       COORD_TOKEN  fencing token, greater for each new leader
+                   unless a restore lowers it
+                   unless a restore lowers it
       COORD_ROLE   leader
       COORD_PATH   PATH
       COORD_GUARD  znode to guard transactions with, for example
@@ -149,6 +151,8 @@ def lock_command(
     \b
     Environment of COMMAND:
       COORD_TOKEN  fencing token, greater for each new holder
+                   unless a restore lowers it
+                   unless a restore lowers it
       COORD_ROLE   holder
       COORD_PATH   PATH
       COORD_GUARD  znode to guard transactions with, for example

@@ -110,7 +110,8 @@ def import_group() -> None:
     """Copy ZooKeeper's data to coord.
 
     By default, an import fills the empty data directory of one server. Start that server with the
-    same configuration, and the others with empty directories: they get the data and become voters.
+    same configuration, and the others with empty directories: they get the data and become voters,
+    unless started as observers.
 
     To load an export into a running cluster, use `coord revert PATH --from FILE --recursive`.
     """

@@ -87,7 +87,7 @@ def is_alive(pid: int) -> bool:
 
 
 class _Descendants:
-    """The leader of a Unix session and its descendants."""
+    """A Unix session's leader and its descendants, except daemons that detach between scans."""
 
     def __init__(self, session: int) -> None:
         self._sessions = {session}

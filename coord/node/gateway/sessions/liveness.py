@@ -190,7 +190,8 @@ class Liveness:
         elif self._advanced_ms > self._cut_off_ms:
             self._end_cut_off()
         if self._clients.review(now_ms, late_ms, is_cut_off=self.is_cut_off):
-            # Connections were closed. Refuse handshakes, so that their clients try another server.
+            # Connections were closed. Refuse handshakes (except for read-only mode), so that their
+            # clients try another server.
             self._cut_off(now_ms, "the delay is too long for a client's session timeout")
 
     def _cut_off(self, now_ms: int, reason: str) -> None:
