@@ -730,8 +730,8 @@ class SyncClient:
 
         To avoid outdated values, acquiring a lock or leadership waits up to 10 seconds for pending
         updates to be decoded. Reading the configuration also waits if a client operation has ended
-        since a pending update arrived. After a timeout, ``is_stale`` is True until decoding has
-        caught up.
+        since a pending update arrived, because its result may reflect that update. If the wait
+        times out, ``is_stale`` is True until decoding has caught up.
         """
         background, inner = self._started()
         # A child forked during the import could hang. lazy.module makes forks wait.

@@ -118,9 +118,9 @@ class StopWait:
         """Record a round that was requested at ``now_ms``. Return ``(present, proven)``.
 
         Both are copies of ``probes``. ``present`` omits failing links. In ``proven``, servers and
-        links must also have worked for the whole lag limit. Where tests run, it also requires a
-        log sync since the wait began (unless disk space is short), and a link test since the link
-        began to work.
+        links must also have worked for the whole lag limit. If a server tests its disk and links,
+        ``proven`` also requires a log sync since the wait began (unless disk space is short), and a
+        link test since the link began to work.
         """
         if self._began_ms is None:
             self._began_ms = now_ms

@@ -32,7 +32,8 @@ Contexts = tuple[ssl.SSLContext, ssl.SSLContext]
 """Two contexts with the same settings. If the first would resume a client's TLS session, the server
 uses the second, which forces a full handshake."""
 RunSteps = Callable[[Iterator[None]], None]
-"""Schedules a generator's steps. Each step of a handshake can take a millisecond or more."""
+"""Runs a generator that advances a handshake, and lets other work run at its yields. Each step can
+take a millisecond or more."""
 
 log = logging.getLogger(__name__)
 

@@ -94,5 +94,5 @@ async def preempt(client: Client, election: Election, report: Report) -> None:
                 async with asyncio.timeout(_HANDOVER_S):
                     await handover.request(client, path, election.identity)
         except (CoordError, TimeoutError):
-            token = 0  # Restart the wait before preempting.
+            token = 0  # Start the ``preempt_after_s`` delay again.
         await asyncio.sleep(POLL_S)

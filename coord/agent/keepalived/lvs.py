@@ -192,7 +192,7 @@ def _checks(server: Statement, real: Statement, endpoint: tuple[str, int]) -> Ta
             found.setdefault("check_tcp", []).append(_host_port(*target))
             if checker.keyword != "TCP_CHECK":
                 for line in checker.take("url", "helo_name", "enable_sni"):
-                    line.children.clear()  # The remark below covers the nested lines too.
+                    line.children.clear()  # Report the nested lines only in the remark below.
                 checker.remark(
                     "only the TCP connection is checked, so a server that answers with errors"
                     " still gets requests; add a check_cmd to its table, such as"

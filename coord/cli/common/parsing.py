@@ -24,7 +24,7 @@ _MAY_BE_EMPTY: Final = frozenset({
     "--check-tcp", "--config-id", "--description", "--dial", "--host", "--identity",
     "--metrics-listen", "--ocf-instance", "--offer", "--reload", "--state-file",
 })  # fmt: skip
-"""Optional parameters whose empty value needs no warning: it is data, "none" or "default"."""
+"""Optional parameters whose empty value needs no warning. It is data, or means none or default."""
 
 
 class _Given(NamedTuple):

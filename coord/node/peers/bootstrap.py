@@ -14,9 +14,9 @@ incarnation is not in the membership waits for the leader to add it as a learner
 
 All initial members may be empty while the cluster survives on servers that were added later or
 restored from a backup. Those servers dial the initial members, so an empty server first waits for
-such connections during a *discovery period*. Once an existing cluster's hello has passed its
-identity and version checks, it does not bootstrap another until restarted. A server configured as
-an observer or with ``cluster.join`` does not bootstrap either.
+such connections during a *discovery period*. Once an existing cluster's hello has passed the
+identity and version checks, the empty server does not bootstrap until it is restarted. A server
+configured as an observer or with ``cluster.join`` does not bootstrap either.
 
 A *caller* is a server that has a cluster and dials the empty server. The caller's cluster may be
 the wrong one to join: a cluster keeps dialling a dead member's address, which may have been given

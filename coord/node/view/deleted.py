@@ -143,7 +143,7 @@ def earlier_deletes(checks: Checks, root: str, past: Undone) -> Steps[tuple[int,
 
     A recursive delete that paused or restarted looks like unrelated deletes, so the user must
     decide whether to revert further. The search goes backwards until a pause. Once it finds a
-    delete by the session that made ``past.first_change``, it ignores other sessions. Otherwise a
+    delete by the session that made the first change to undo, it ignores other sessions. Otherwise a
     client that deletes constantly, such as a queue's consumer, would extend the batch too far.
     """
     if not (yield from checks.decide(root)):

@@ -48,8 +48,8 @@ _UNSTEADY: Final = (
 
 class AppRun(Run):
     _has_missed_takeover = False
-    """Whether a takeover timed out. If so, --app-timeout may be too short, and a copy that does not
-    lead within that time may still be campaigning."""
+    """Whether a takeover timed out. If so, --app-timeout may be too short, so the run no longer
+    blames a copy that does not lead within that time."""
     _session_s = 0.0
     """The longest timeout seen among the copies' sessions that own ephemeral znodes."""
     _ttl_s = 0.0
