@@ -186,7 +186,6 @@ def cron_command(schedule: str, timezone: str, overlap: str, **rest: Any) -> Tas
       COORD_SCHEDULED  when the run was due, such as 2030-01-31T02:30:00Z
       COORD_TOKEN      fencing token, greater for each run
                        unless a restore lowers it
-                       unless a restore lowers it
       COORD_GUARD      znode to guard transactions with, as for coord lock
       COORD_PATH       PATH
       COORD_HOSTS      the value of --hosts

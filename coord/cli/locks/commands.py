@@ -89,7 +89,6 @@ def elect_command(
     Environment of COMMAND:
       COORD_TOKEN  fencing token, greater for each new leader
                    unless a restore lowers it
-                   unless a restore lowers it
       COORD_ROLE   leader
       COORD_PATH   PATH
       COORD_GUARD  znode to guard transactions with, for example
@@ -151,7 +150,6 @@ def lock_command(
     \b
     Environment of COMMAND:
       COORD_TOKEN  fencing token, greater for each new holder
-                   unless a restore lowers it
                    unless a restore lowers it
       COORD_ROLE   holder
       COORD_PATH   PATH
