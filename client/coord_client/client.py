@@ -100,7 +100,7 @@ class Client:
     the operation certainly was not applied.
 
     For throughput, make concurrent calls. Up to 1,024 requests (256 writes) are in flight and
-    16,384 are queued; further calls normally raise OverloadedError. Cancelling a call does not
+    16,384 are queued; further calls raise OverloadedError. Cancelling a call does not
     withdraw a request that has been sent. When the session expires, its unapplied writes raise
     SessionExpiredError, while reads and watches continue.
 
@@ -108,7 +108,7 @@ class Client:
     the exit of the process, or SIGTERM if coord handles it. Elections, partitioners and schedulers
     then end.
 
-    Leaving the client's block normally waits up to ``stop_timeout_s`` for the *work*, which is the
+    Leaving the client's block waits up to ``stop_timeout_s`` for the *work*, which is the
     code that runs under a lock or another :class:`Hold`. After that timeout, requests raise
     MisuseError, except for cleanup such as releases and a job's ``ack``. While the client is
     closing, a new ``acquire`` raises ConnectionLostError, unless the caller runs under a hold or is

@@ -45,7 +45,7 @@ __all__ = [
 TIMER_MAX_S: Final = 0.5
 """The longest sleep between checks of a deadline, because loop timers stop in system suspend."""
 _ROUTINE_RECONNECT_MS: Final = 3_000
-"""A reconnect that takes longer counts as an outage. An election is normally shorter."""
+"""A reconnect that takes longer counts as an outage. An election is shorter."""
 _OTHER_HOST_MS: Final = 1_000
 """The minimum time to try other servers before warning of a slow reconnect."""
 _LOGIN_REFUSED: Final = "cannot reconnect, still trying"

@@ -1,7 +1,7 @@
 """Stores a client's credentials and decides when to send them.
 
 A login lasts for one connection, so each new connection sends all credentials again. A credential
-that no server has accepted is normally dropped when its caller stops waiting. An accepted
+that no server has accepted is dropped when its caller stops waiting. An accepted
 credential is kept until it is replaced. A Kerberos credential is sent as a single-use token.
 """
 

@@ -36,7 +36,7 @@ def connect(
 ) -> Client:
     """Create a client. Use it with ``async with``, or call ``start()`` and ``close()``.
 
-    The client chooses a working server at random, and normally leaves one that stops answering or
+    The client chooses a working server at random, and leaves one that stops answering or
     has lost its leader. It resolves names at each attempt, and reuses known addresses while DNS is
     down.
 
@@ -68,7 +68,7 @@ def connect(
         child that C code forks without Python's fork hooks keeps the connection open, so in such
         programs, connect after the fork. Servers before 0.5.0 ignore this option.
     :param stop_timeout_s: How many seconds the work under a :class:`Hold` may take to end once it
-        is told to stop. Cancelling a recipe or leaving the client's block normally waits up to that
+        is told to stop. Cancelling a recipe or leaving the client's block waits up to that
         long. The work may have left calls running on other threads. After this time, such calls
         stop delaying the hold's release, unless the program is shutting down. After this time, a
         closing client also refuses most requests, but not releases or a job's ``ack``. ``math.inf``

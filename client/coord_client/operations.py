@@ -37,7 +37,7 @@ class OperationCancelledError(CoordError):
 
 
 class Waiter(Protocol):
-    """Receives an operation's outcome. It is usually an asyncio future."""
+    """Receives an operation's outcome, as an asyncio future does."""
 
     def done(self) -> bool:
         """Whether the waiter no longer needs an outcome."""

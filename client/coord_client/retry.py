@@ -60,7 +60,7 @@ NOT_SEQUENCED: Final = frozenset(
 """Errors that reject a write without using up its sequence number."""
 
 TRANSIENT: Final = NOT_SEQUENCED - {errors.NoSpaceError.code}
-"""Errors that are normally retried until the operation times out."""
+"""Errors that are retried until the operation times out."""
 
 SESSION_GONE: Final = frozenset({errors.SessionExpiredError.code, errors.SessionMovedError.code})
 """Errors for a session that has ended or moved to another connection."""

@@ -6,7 +6,7 @@ the asyncio driver in ``connection.py`` and the simulator run the same code. A d
 1. Connect to a host when ``wants_connection`` is set, then call :meth:`Session.opened`. If
    ``wants_survey`` is also set, first ask the hosts for their cluster id and set ``cluster``.
 2. Pass received bytes to :meth:`Session.receive`. Watch events reach ``on_push`` in order with
-   replies, so an event normally precedes any reply that reflects it.
+   replies, so an event precedes any reply that reflects it.
 3. Write :meth:`Session.take_output` to the connection after every call.
 4. Close the connection if a call sets ``drop_reason``.
 5. Call :meth:`Session.lost` when the connection closes, and return to step 1.

@@ -199,7 +199,7 @@ def connect(
 
     ``session_timeout_s`` is how long the session outlives its last heartbeat, and
     ``request_timeout_s`` is the default timeout of each operation. With ``background``, ``start()``
-    does not wait for the connection. With ``takeover_s``, a crashed process's locks are normally
+    does not wait for the connection. With ``takeover_s``, a crashed process's locks are
     released that many seconds after its connection closes. ``stop_timeout_s`` is how long work
     under a lock or leadership may take to end once it is told to stop. The arguments are those of
     :func:`coord_client.connect`.

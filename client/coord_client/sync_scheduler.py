@@ -52,7 +52,7 @@ class SyncScheduler(Cancellable):
         """Call ``work(run)`` for each run this process gets, until cancelled or the client closes.
 
         Runs execute on reused worker threads, so signals do not interrupt them. A long run must
-        return once ``is_held`` is False. Exceptions from ``work`` are normally logged and recorded,
+        return once ``is_held`` is False. Exceptions from ``work`` are logged and recorded,
         and the schedule goes on. Scheduling raises NoAuthError, ForeignPathError, ConfigError or
         the client's fatal error, and retries other failed requests.
         """

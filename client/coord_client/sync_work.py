@@ -330,7 +330,7 @@ class SyncPartitioner:
         """Like :meth:`run`, but continue when ``work`` fails.
 
         If ``work`` returns or raises, its partition is released and started again after a pause,
-        while the others go on. An exception is normally logged, and while ``work`` keeps failing
+        while the others go on. An exception is logged, and while ``work`` keeps failing
         the pause grows to 30 seconds. Permanent errors of the partitioner itself, such as
         NoAuthError and ForeignPathError, are raised.
 

@@ -3,7 +3,7 @@
 Znode data is not recorded, nor are error messages, which can quote it.
 
 By OpenTelemetry's conventions, an error that the library handles is not a failure. The client's own
-operations normally declare such errors with :class:`handling`. If the call stack shows that a
+operations declare such errors with :class:`handling`. If the call stack shows that a
 recipe, cache or service discovery made a request, the errors in ``_HANDLED_BY_RECIPES`` also count
 as handled.
 """

@@ -83,7 +83,7 @@ class Listing(NamedTuple):
     revision: int
     """The revision after which the accompanying watch stream begins."""
     nodes: tuple[ListedNode, ...]
-    """The listed znodes, normally starting with the requested one."""
+    """The listed znodes, starting with the requested one."""
 
 
 class Digest(NamedTuple):

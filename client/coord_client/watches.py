@@ -39,7 +39,7 @@ from coord_client.values import ListedNode, WatchBatch, WatchChange
 
 BUFFER_CHANGES_MAX: Final = 10_000
 BUFFER_BYTES_MAX: Final = 16 << 20
-"""A stream normally pauses when its unread changes exceed this size or ``BUFFER_CHANGES_MAX``."""
+"""A stream pauses when its unread changes exceed this size or ``BUFFER_CHANGES_MAX``."""
 
 PERSISTENT: Final = 1
 RECURSIVE: Final = 2

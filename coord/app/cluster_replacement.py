@@ -6,7 +6,7 @@ may still be using the former cluster's locks. A server restored at other addres
 wait if it finds that cluster running. It then serves as a separate copy.
 
 A real restore begins by stopping all servers. If even one former peer still runs another cluster,
-the restore may be a mistaken attempt to repair one server. The restored server normally records
+the restore may be a mistaken attempt to repair one server. The restored server records
 such peers, because a peer that later falls silent may only be restarting. It does not serve until
 the recorded peers have discarded their data, or the operator confirms the restore.
 """

@@ -18,7 +18,7 @@ def full_disk(error: BaseException, directory: Path) -> StorageError | None:
     """Return a "disk is full" error if a full disk probably caused ``error``, or else None.
 
     LMDB reports a short write as EIO, so only the free space tells a full disk from a broken one.
-    Subclasses of StorageError usually have other causes, such as damage, and keep their messages.
+    Subclasses of StorageError have other causes, such as damage, and keep their messages.
     """
     if type(error) is not StorageError and not isinstance(error, OSError):
         return None

@@ -1,6 +1,6 @@
 """Checks that the server's user can use coord's installation and the paths in a configuration.
 
-The check usually runs as root, and tries each access as the user of coord's systemd unit, or else
+Run as root, the check tries each access as the user of coord's systemd unit, or else
 as the owner of the data directory. Problems are only warnings, because a supervisor can give the
 server other groups and mounts. The suggested fixes avoid taking permissions away, because another
 service, such as ZooKeeper, may be using the same file.

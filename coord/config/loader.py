@@ -77,7 +77,7 @@ def load(
     if not problems:
         problems += _broken_relations(values)
     if not problems and listens:
-        # Requiring client certificates without TLS is normally an error. But a user who gives
+        # Requiring client certificates without TLS is an error. But a user who gives
         # tls.mode and all three listeners' modes may just have copied every default. In that case,
         # a setting that equals its default gets only a warning.
         is_listing = all(origins[f"tls.{name}"] != DEFAULT for name in ("mode", *_LISTENERS))

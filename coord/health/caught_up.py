@@ -35,7 +35,7 @@ def _earlier_commit(up: Sequence[NodeView]) -> int:
 def _commit_for(view: NodeView, up: Sequence[NodeView]) -> int:
     """The index that a server must have applied to count as caught up, if it reports no lag value.
 
-    Normally, the commit index of a moment ago is enough. A server that has just restarted needs the
+    The commit index of a moment ago is enough, but a server that has just restarted needs the
     current one, because reaching the older index does not prove any progress since the restart.
     """
     if view.uptime_ms < max((it.lag or Lag()).limit_ms for it in up):

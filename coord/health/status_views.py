@@ -312,7 +312,7 @@ def _alarms(fields: Mapping[str, Any]) -> list[Alarm]:
 
 def _lockouts(fields: Mapping[str, Any]) -> list[Alarm]:
     """Find the faults that keep new clients out. The connection limit is not checked, because a
-    server at that limit normally refuses the status request too."""
+    server at that limit refuses the status request too."""
     found = []
     if (most := fields.get("sessions_max")) and fields["sessions"] >= most:
         remedy = "check the clients for a leak of sessions, or raise limits.sessions_max"

@@ -24,7 +24,7 @@ from coord.store.datadir.restore_revision import START_REVISION_MAX, start_revis
 _CLIENT: Final = "imported from ZooKeeper"
 _ZXID_MARGIN: Final = 2**24
 """The minimum gap between ZooKeeper's last zxid and coord's first revision, in case ZooKeeper
-commits more after the copy. Normally the clock gives a far higher first revision."""
+commits more after the copy. A correct clock gives a far higher first revision."""
 _PASSWORD_SEED: Final = 0xB3415C00
 _MULTIPLIER: Final = 0x5DEECE66D
 

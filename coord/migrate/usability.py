@@ -164,7 +164,7 @@ def _problem(entry: Acl, acl: tuple[Acl, ...], users: Users, config: Config) -> 
 def _clash_with_user(entry: Acl, acl: tuple[Acl, ...], users: Users, config: Config) -> str:
     """Describe a digest entry's clash with an imported user of the same name, if any.
 
-    Unlike ZooKeeper, coord normally treats `addauth digest` with a user's name as a login to that
+    Unlike ZooKeeper, coord treats `addauth digest` with a user's name as a login to that
     account, so the client no longer matches the digest entry. Adding a sasl entry to the ACLs is no
     remedy, because the client's new znodes would still lack it.
     """

@@ -2,7 +2,7 @@
 
 When a user logs in, the connection gains two *proven* identities: ("sasl", user name) and a PROOF
 identity that names the credential. The connection's writes carry both identities. ``Accounts.who``
-adds the user's current grants as a SCOPE or SUPER identity. A revocation therefore normally takes
+adds the user's current grants as a SCOPE or SUPER identity. A revocation therefore takes
 effect at the next call of ``who``.
 
 A Kerberos principal that is not a user has no PROOF identity. Roles do not restrict its access.
@@ -183,7 +183,7 @@ class Accounts:
         A name is a user name, a certificate's subject or "token:ID". The tokens of a changed user
         are not listed, because the user's name also matches their logins.
         """
-        # ``is not`` is a shortcut: an unedited role normally keeps its dict, and != is slower.
+        # ``is not`` is a shortcut: an unedited role keeps its dict, and != is slower.
         roles = {
             name
             for name, grants in self.roles.items()

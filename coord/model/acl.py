@@ -92,7 +92,7 @@ a znode lookup."""
 def unpack(packed: bytes) -> tuple[Acl, ...]:
     """Decode a stored ACL: msgpack [[perms, scheme, id], …], or b"" for OPEN.
 
-    A tree usually has few distinct ACLs, so they are cached.
+    A tree has few distinct ACLs, so they are cached.
     """
     if not packed:
         return OPEN

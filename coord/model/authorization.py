@@ -641,7 +641,7 @@ def quota_target(operation: object) -> str | None:
     if record:
         return mirrored[: record.start()]
     # The ancestors of a quota record are shared with other subtrees' quotas, so creating one
-    # normally needs no ADMIN. A non-default ACL or mode needs ADMIN, as it could lock others out.
+    # needs no ADMIN. A non-default ACL or mode needs ADMIN, as it could lock others out.
     if isinstance(operation, rq.Create) and (operation.acl != OPEN or operation.mode):
         return mirrored.rstrip("/") or ROOT
     return None if isinstance(operation, (rq.Create, rq.Set, rq.Delete)) else mirrored

@@ -196,14 +196,14 @@ def attach_session(
 
 
 def close_session(session: int, generation: int, seq: int, acked: int) -> bytes:
-    """Close a session, normally at the client's request. Sequenced like a write."""
+    """Close a session. Sequenced like a write."""
     return _pack((CLOSE_SESSION, session, generation, seq, acked, None))
 
 
 def expire_session(session: int, generation: int, reason: dict[str, Any]) -> bytes:
     """Expire a session. Apply ignores the command if the generation has changed.
 
-    ``reason`` is stored for diagnosis. It normally holds leader, pauses, last_heard_ms and
+    ``reason`` is stored for diagnosis. It holds leader, pauses, last_heard_ms and
     deadline_ms. The two times count backwards from the expiry. For an early expiry after a closed
     connection, ``reason`` holds takeover_ms and server instead.
     """

@@ -96,7 +96,7 @@ class NodeExistsError(RequestError):
 
 
 class NotEmptyError(RequestError):
-    """The znode is not empty, normally because it has children.
+    """The znode has children.
 
     To delete it, delete the children first or pass ``recursive=True``.
     """
@@ -120,7 +120,7 @@ class InvalidAclError(RequestError):
 
 
 class AuthFailedError(RequestError):
-    """Authentication failed, usually because the credentials were refused."""
+    """Authentication failed."""
 
     code = zookeeper_code = -115
 

@@ -50,7 +50,7 @@ class Needs(Enum):
     """A login is needed if ``auth.required`` is set, except on the local socket. The handler must
     check the caller's roles for anything that it reveals or changes."""
     READ = "read"
-    """A user's roles must normally grant this permission on the request's ``path``. The same holds
+    """A user's roles must grant this permission on the request's ``path``. The same holds
     for the next four values."""
     WRITE = "write"
     CREATE = "create"

@@ -112,7 +112,7 @@ class Contender(NamedTuple):
 
 
 class RecipeSteps:
-    """The operations on one recipe path. With ``acl`` None, new znodes normally inherit their ACL.
+    """The operations on one recipe path. With ``acl`` None, new znodes inherit their ACL.
 
     A server can pass ``take_turn``, so that long listings do not block its event loop. A client
     passes ``inherits_in_apply`` from its handshake, which saves the getACL before each create.

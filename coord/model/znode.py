@@ -85,8 +85,8 @@ class Stat(NamedTuple):
     ctime_ms: int
     """When the znode was created, in milliseconds since the epoch."""
     mtime_ms: int
-    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch. It is
-    normally 0 for ``/zookeeper/config``."""
+    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch. A
+    membership change sets it to 0 for ``/zookeeper/config``."""
     version: int
     """How often the data has been set. Pass it as ``version`` to make a write conditional."""
     cversion: int

@@ -52,7 +52,7 @@ class Host(Protocol):
     """The process that a node runs in. No method is called while the node is being constructed."""
 
     def after_timer(self) -> None:
-        """Called from the node's timer, normally at least every ``periodic.UPKEEP_MS``, so that the
+        """Called from the node's timer at least every ``periodic.UPKEEP_MS``, so that the
         host can do its periodic work without a timer of its own."""
         ...
 

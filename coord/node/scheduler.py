@@ -2,7 +2,7 @@
 
 Most work whose size depends on user data runs in *time slices* of a few milliseconds. Long or
 deferred work is a *job*: a generator that yields wherever it can be interrupted. Each iteration of
-the loop normally gives one slice to the jobs of each priority. A further slice, the *inline slice*,
+the loop gives one slice to the jobs of each priority. A further slice, the *inline slice*,
 is for serving requests as they arrive. Raft is not scheduled here.
 
 In the simulator, the stopwatch that times the slices advances at random, so a slice can end at any

@@ -26,7 +26,7 @@ FOUR_LETTER_WORDS: Final = frozenset({
 """The known four-letter words. The caller decides which are enabled."""
 
 SNIFF_TIMEOUT_MS: Final = 5_000
-"""A connection is normally closed if its protocol is still unknown after this long."""
+"""A connection is closed if its protocol is still unknown after this long."""
 
 
 class Front(Enum):

@@ -6,7 +6,7 @@ carry out. The caller supplies the random source. See ``docs/internals/raft.md``
 The driver's contract
 ---------------------
 1.  Create one ``RaftNode`` per data directory and pass the applied index, which must not exceed the
-    durable log. An initial member's log normally starts with ``bootstrap_entries``; a joining
+    durable log. An initial member's log starts with ``bootstrap_entries``; a joining
     server's log is empty.
 2.  Call ``tick`` once per 20 ms (see ``ticks_to_deadline``) and ``step`` for each incoming
     message. After a pause longer than the longest election timeout, call ``woke_after_stall``

@@ -1,4 +1,4 @@
-"""The timeouts and limits of a Raft server. Times are in ticks, normally of 20 ms."""
+"""The timeouts and limits of a Raft server. Times are in ticks of 20 ms."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ class RaftConfig:
 
     election_ticks_min: int = 20
     """The shortest election timeout. A follower that has heard from its leader within this time
-    normally grants no votes (dissertation §4.2.3). With ``check_quorum``, a leader checks at this
-    interval that it has heard from a majority, and otherwise steps down."""
+    grants no votes, except in a leadership transfer (dissertation §4.2.3). With ``check_quorum``, a
+    leader checks at this interval that it has heard from a majority, and otherwise steps down."""
     election_ticks_max: int = 40
     """The longest election timeout that is drawn at random. Failed elections or a resignation can
     extend the drawn timeout."""
@@ -29,8 +29,9 @@ class RaftConfig:
     random number of ticks below this value is added to that wait. The default adds none, because
     the ticks of different servers are out of phase anyway."""
     stuck_commit_ticks: int = 100
-    """A leader with pending entries normally steps down after this long without progress. Progress
-    means that another entry is both committed and durable on the leader's own disk."""
+    """A leader with pending entries steps down after this long without progress, unless it is
+    indispensable and its disk works. Progress means that another entry is both committed and
+    durable on the leader's own disk."""
 
     max_slice_bytes: int = MIB
     """The limit on the bytes of entries in one AppendEntries. A larger entry is sent alone."""

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from coord.raft.state import Raft
 
 GRANT_PATIENCE_TICKS = 3
-"""After granting a pre-vote, a server normally waits at least this many ticks to campaign."""
+"""After granting a pre-vote, a server waits at least this many ticks to campaign."""
 
 
 def may_campaign(raft: Raft) -> bool:

@@ -363,7 +363,7 @@ class RaftNode:
         """Like ``leader``, but NO_NODE on a non-voting follower that has not heard from the leader
         recently.
 
-        A voter forgets a silent leader when it campaigns. A non-voter normally does not campaign,
+        A voter forgets a silent leader when it campaigns. A non-voter does not campaign,
         so its ``leader`` may name a server that failed long ago.
         """
         raft = self._raft

@@ -21,7 +21,7 @@ class Pacer:
     """The data in transit to one follower.
 
     A message counts as in transit until the follower acknowledges it or answers a later heartbeat.
-    A heartbeat response normally does not wait for the follower's disk, so a slow disk is not
+    A heartbeat response does not wait for the follower's disk, so a slow disk is not
     mistaken for a slow link. The response also keeps a lost message from being counted forever.
     """
 

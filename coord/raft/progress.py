@@ -66,7 +66,7 @@ class Progress:
         """First index of the next AppendEntries."""
         self.state = ProgressState.PROBE
         self.paused = False
-        """In PROBE, whether the leader holds back entries, usually until the follower answers."""
+        """In PROBE, whether the leader holds back entries until the follower answers."""
         self.inflight: deque[tuple[Index, int]] = deque()
         """REPLICATE only: (last index, bytes) of each entry batch not yet acknowledged."""
         self.inflight_bytes = 0

@@ -14,7 +14,7 @@ for its previous process.
 
 A follower's request proves that the follower was still in the leader's term after its reads
 arrived, just as a heartbeat response would. If that follower and the leader form a majority, the
-leader therefore normally skips the round.
+leader therefore skips the round.
 """
 
 from __future__ import annotations

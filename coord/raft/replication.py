@@ -177,7 +177,7 @@ def on_append_rejected(raft: Raft, message: AppendRejected) -> None:
 def on_heartbeat_response(raft: Raft, message: HeartbeatResponse) -> None:
     """Count the answer for pending reads and membership changes, and resume replication.
 
-    Entries have no retransmission timer. To detect lost messages, the leader normally probes the
+    Entries have no retransmission timer. To detect lost messages, the leader probes the
     position of a follower that is behind and cannot be sent more entries. The probe carries no
     entries, because the entries sent earlier may still be on their way.
     """

@@ -200,8 +200,7 @@ class Raft:
         self.stuck_mark = Index(0)
         """Leader only: the highest index that was both committed and on the leader's disk at the
         last check. ``stuck_elapsed`` counts the ticks for which this index has stood still behind
-        the end of the log. The leader normally steps down after ``stuck_commit_ticks`` such
-        ticks."""
+        the end of the log. ``stuck_commit_ticks`` is the limit of that count."""
         self.slow_voters: frozenset[int] = frozenset()
         """The voters that a leader does not ask to campaign when it steps down."""
         self.is_indispensable = False

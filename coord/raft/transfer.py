@@ -43,7 +43,7 @@ def continue_to(raft: Raft, progress: Progress) -> None:
 def tick(raft: Raft) -> None:
     """Abandon a transfer that takes too long, so that a failed target cannot block writes.
 
-    The limit is normally the shortest election timeout. It is the longest election timeout if the
+    The limit is the shortest election timeout. It is the longest election timeout instead if the
     target seems to be campaigning, because the target needs two round trips and may be distant. If
     writes resumed sooner, the target's log could fall behind and cost it the election.
     """

@@ -44,7 +44,7 @@ def source_in(export: Export, root: str, from_path: str | None, option: str) -> 
     """Return the path, relative to the export's top znode, of the znode to load at ``root``.
 
     ``from_path`` selects that znode by its original path. The default is ``root`` if that is inside
-    the exported subtree, and otherwise normally the top znode. ``option`` names ``from_path`` in
+    the exported subtree, and otherwise the top znode. ``option`` names ``from_path`` in
     error messages. Raises BadArgumentsError and NoNodeError.
     """
     origin = export.path or ROOT

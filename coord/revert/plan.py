@@ -106,7 +106,7 @@ def plan_revert(
 
     With ``only_missing``, existing znodes are skipped. With ``keep_acls``, they keep their ACLs,
     and new znodes get their parent's. With ``restore_acls``, a skipped znode or an ancestor
-    normally gets its target ACL if its current ACL is more open. The ``excluded`` subtrees are left
+    gets its target ACL if its current ACL is more open. The ``excluded`` subtrees are left
     alone, and the plan records only their paths.
     """
     if keep_acls and restore_acls:

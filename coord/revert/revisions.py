@@ -58,7 +58,7 @@ async def read_revisions(
     on_page: Callable[[int], None],
 ) -> Past:
     """Read the znodes that the revisions in ``spans`` changed. A znode that changed again later is
-    normally put in ``Past.kept``, so that the undo skips it."""
+    put in ``Past.kept``, so that the undo skips it."""
     past = Past(since=spans[0][0] - 1, is_undo=True)
 
     async def read(since: int, until: int) -> Past:

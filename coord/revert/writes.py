@@ -21,7 +21,7 @@ from coord.revert.past import value_changed
 from coord.revert.plan import Item, Plan
 
 Step = tuple[rq.Operation, ...]
-"""Operations that belong in one transaction, usually those on one znode."""
+"""Operations that belong in one transaction, such as those on one znode."""
 MANY_COUNTER_STEPS: Final = 100_000
 """The total advance of sequence counters that counts as large. Each increment takes a create and
 a delete, so a large advance can push the revert's target revision out of the history."""

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 from coord.model.limits import KIB, MIB
 
 DIRECT_MAX: Final = 512
-"""The most sockets that a queue normally lets the event loop read directly. With more, the queue
+"""The most sockets that a queue lets the event loop read directly. With more, the queue
 takes over all its sockets, until their number falls to half this limit."""
 READS_MAX: Final = 128
 """The normal limit on the sockets that one queue reads in an iteration of the event loop."""

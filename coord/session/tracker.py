@@ -43,8 +43,8 @@ class Overdue(NamedTuple):
     generation: int
     deadline_ms: int
     heard_ms: int
-    """The start of the timeout, usually the last contact. It is moved later to allow for pauses
-    (``extend``) and outages (``shift``) since then."""
+    """The start of the timeout, which is the last contact unless the timeout was restarted. It is
+    moved later to allow for pauses (``extend``) and outages (``shift``) since then."""
 
 
 class _Row:

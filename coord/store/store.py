@@ -138,7 +138,7 @@ class MemberStore:
         return self.snapshots.compaction_limit(matches)
 
     def writes_allowed(self) -> bool:
-        """Whether disk space and the quota allow client writes. The call is usually cheap."""
+        """Whether disk space and the quota allow client writes. The call is cheap."""
         return self.space.writes_allowed()
 
     def size_write_buffer(self) -> None:

@@ -12,7 +12,7 @@ WARNING_SHARE: Final = 1 / 4
 CRITICAL_MS: Final = 2 * 86_400_000
 CRITICAL_SHARE: Final = 1 / 10
 """The thresholds of the warning and critical levels, also used by the Prometheus alert rules. A
-level normally applies once the time left is below both its ``_MS`` and its ``_SHARE`` of the
+level applies once the time left is below both its ``_MS`` and its ``_SHARE`` of the
 lifetime. cert-manager renews a certificate with a third of its lifetime left, so a share above a
 third would raise false alarms."""
 SHORT_LIVED_MS: Final = 8 * 86_400_000

@@ -68,7 +68,7 @@ class _List:
         """Whether an entry with the certificate's issuer and serial number revokes this
         certificate.
 
-        A CA that has changed its key may publish one list for both keys, so an entry normally
+        A CA that has changed its key may publish one list for both keys, so an entry
         applies whichever key signed the list. But the CA may also reuse serial numbers. So the
         list's signer must be in ``chain`` if ``has_other_key`` is set, or if the signer is known
         and the certificate is newer than the list.

@@ -44,8 +44,8 @@ class Ending:
         return not self._running()
 
     def must_stay(self) -> bool:
-        """Whether an explicit close must first wait for work. Normally only work that has outlived
-        its ``with`` block counts. During the cleanup at exit, any running work counts."""
+        """Whether an explicit close must first wait for work. Only work that has outlived its
+        ``with`` block counts, except during the cleanup at exit, when any running work counts."""
         return bool(self._running()) if is_teardown.get() else self._work.has_abandoned()
 
     def leave_block(self, error: BaseException | None) -> None:
@@ -87,7 +87,7 @@ class Ending:
         """Whether to wait for ``work`` at exit.
 
         The client waits for a hold whose owner has finished, until the hold is released. It also
-        waits for an owner that is a non-daemon thread. Python normally does that itself, but before
+        waits for an owner that is a non-daemon thread. Python does that itself, but before
         3.13 it skips a thread whose ``join`` was interrupted by a signal.
         """
         if work.thread in processes.other_threads() or not self._work.is_at_work(work):

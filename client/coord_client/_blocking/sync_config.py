@@ -6,7 +6,7 @@ thread, because Django would leak a database connection for each new thread.
 
 The program can receive a reply while an earlier update is still being decoded. It should not then
 see the old value. Delaying replies would let a slow decoder stop every thread. Instead, a read of
-the configuration normally waits for the decoder if a client operation has ended since the update
+the configuration waits for the decoder if a client operation has ended since the update
 arrived.
 """
 

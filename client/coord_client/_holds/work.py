@@ -1,6 +1,6 @@
 """Tracks the work under each hold of a client, and decides when a hold may end.
 
-Work is the code that runs under a hold, such as a lock. Its owner is normally the task or thread
+Work is the code that runs under a hold, such as a lock. Its owner is the task or thread
 that acquired the hold or entered its ``with`` block. Unless the hold is lost or explicitly given
 up, the goals are, by priority:
 
@@ -16,7 +16,7 @@ A :class:`Work` is in one of these states, and only ever moves down the list:
   running    It is in a WorkTable. ``expect_end`` makes it stopping. ``leave`` makes it abandoned if
              the owner has left something running on other threads, and otherwise releasing.
   stopping   It has been told to stop, and has a deadline. ``leave`` acts as above. At the deadline
-             the client normally warns (``is_overdue``) but keeps the hold, as the owner is still
+             the client warns (``is_overdue``) but keeps the hold, as the owner is still
              at work.
   abandoned  ``is_left`` and ``is_abandoned`` are set, it has a deadline, and a release is put off.
              ``let_go`` makes it releasing once nothing ``remains``, or at the deadline unless it
@@ -66,7 +66,7 @@ STOP_TIMEOUT_S: Final = 30.0
 """The default ``stop_timeout_s``: the usual grace period of Kubernetes and gunicorn."""
 POLL_S: Final = 0.02
 _NOTICE_S: Final = 1.0
-"""How long a closing client normally lets a task stop by itself before cancelling it."""
+"""How long a closing client lets a task stop by itself before cancelling it."""
 _SLOW_S: Final = 5.0
 """The delay before warning of slow work. It is short, as the process may be killed before the
 deadline."""
@@ -142,7 +142,7 @@ def _call_observers() -> list[Callable[[ExecutorCall], None]] | None:
     """Return the listeners for this task's executor calls, or None to leave them untracked.
 
     If coord handles signals, a task outside any work gets an empty list. Its calls can then be
-    recognized as unrelated, and normally do not keep a hold during a shutdown.
+    recognized as unrelated, and do not keep a hold during a shutdown.
     """
     observers: list[Callable[[ExecutorCall], None]]
     observers = [it.add_call for it in _enclosing.get() if it.owner is not None and not it.is_left]
@@ -334,7 +334,7 @@ class Waits:
 
 class Stoppable(Protocol):
     def tell_to_stop(self) -> None:
-        """Tell the work to stop, normally by revoking its hold."""
+        """Tell the work to stop by revoking its hold."""
 
     async def give_up(self, *, is_shutdown: bool) -> None:
         """Prepare an unreleased hold for the end of its session."""
@@ -655,8 +655,8 @@ class WorkTable:
                 self.on_refusal()
 
     def _counted(self) -> list[Work]:
-        """Return the work that closing waits for. Work without a block is usually excluded, because
-        its owner may have passed the hold on."""
+        """Return the work that closing waits for. Work without a block counts only after an
+        interruption or once it is abandoned, because its owner may have passed the hold on."""
         return [
             work
             for work in self._holds.copy()
@@ -665,7 +665,7 @@ class WorkTable:
 
     def is_at_work(self, work: Work) -> bool:
         """Whether the owner or its recipe is still working, or a deferred release is in progress.
-        The owner that is closing the client normally counts as finished."""
+        The owner that is closing the client counts as finished."""
         if work.is_abandoned or work.release is not None:
             return work.release is not None and not work.release.done()
         if isinstance(owner := work.owner, asyncio.Task):
@@ -687,7 +687,7 @@ class WorkTable:
         """After :meth:`begin_close`, wait until the work ends or the client refuses requests.
 
         A deferred release in progress is awaited even then. Threads that may be unrelated are
-        normally awaited only with ``for_all_threads``, because programs often stop them after
+        awaited only with ``for_all_threads``, because programs often stop them after
         closing the client.
         """
 

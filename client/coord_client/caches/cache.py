@@ -67,7 +67,7 @@ class Cache:
     restart it after you grant or revoke read access.
 
     Acquiring a lock, leadership, partition or job waits for the client's stale caches to catch up,
-    which normally counts toward the call's ``timeout_s``.
+    which counts toward the call's ``timeout_s``.
     """
 
     _SCOPE: ClassVar[Scope]
@@ -222,7 +222,7 @@ class Cache:
         """Wait until the cache has reached ``revision``; return the cache's revision.
 
         Without ``revision``, wait for every write that was acknowledged before the call. Raises
-        OperationTimeoutError or NoAuthError. A closed cache normally raises MisuseError.
+        OperationTimeoutError or NoAuthError. A closed cache raises MisuseError.
         """
         if not isinstance(revision, int | None):
             raise BadArgumentsError("revision must be an int, such as stat.mzxid")

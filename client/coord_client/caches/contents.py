@@ -26,8 +26,8 @@ class CachedNode(NamedTuple):
     ctime_ms: int
     """When the znode was created, in milliseconds since the epoch."""
     mtime_ms: int
-    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch. It is
-    normally 0 for ``/zookeeper/config``."""
+    """When the data was last set, or else ``ctime_ms``, in milliseconds since the epoch. A
+    membership change sets it to 0 for ``/zookeeper/config``."""
     ephemeral_owner: int
     """The id of the session that owns an ephemeral znode; 0 for a persistent one."""
 

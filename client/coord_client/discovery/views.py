@@ -55,7 +55,7 @@ class View(Generic[T]):
     The properties are local, thread-safe reads. During an outage the view keeps its last state.
 
     If most instances of a service or tag lose their sessions together, they stay available. Once
-    some instance is registered and healthy, the lost ones normally remain for up to ``retain_s``.
+    some instance is registered and healthy, the lost ones remain for up to ``retain_s``.
     ``retain_s=0`` turns this off.
     """
 
@@ -218,7 +218,7 @@ class ServiceView(View[ServiceState]):
     :param root: The znode under which services are registered.
     :param retain_s: How long lost instances are kept. If most instances of a service lose their
         sessions together, they stay available. Once that service has a registered, healthy
-        instance, they normally stay up to this many more seconds.
+        instance, they stay up to this many more seconds.
     """
 
     def __init__(
@@ -245,7 +245,7 @@ class Catalog(View[Mapping[str, ServiceState]]):
     :param root: The znode under which services are registered.
     :param retain_s: How long lost instances are kept. If most instances of a service lose their
         sessions together, they stay available. Once that service has a registered, healthy
-        instance, they normally stay up to this many more seconds.
+        instance, they stay up to this many more seconds.
     """
 
     def __init__(

@@ -129,7 +129,7 @@ class LeaderElection(Lock):
         """Run ``work`` each time this candidate is elected, until cancelled or the client closes.
 
         ``work`` is cancelled if leadership is lost. If it returns or raises, the candidate resigns
-        and campaigns again. An exception is normally logged, and is followed by a pause that grows
+        and campaigns again. An exception is logged, and is followed by a pause that grows
         to 30 seconds while ``work`` keeps failing. Errors that prevent campaigning and are not
         temporary, such as NoAuthError and ForeignPathError, are raised.
         """
@@ -256,7 +256,7 @@ class Candidacy:
     def term(self, leadership: Hold) -> Iterator[None]:
         """Wrap one term of the leader's work, and choose the next pause. Any thread may use this.
 
-        An Exception from the work is swallowed and normally logged, because it would go unseen if
+        An Exception from the work is swallowed and logged, because it would go unseen if
         it ended a background task.
         """
         began_ms, failure = self._client.clock_ms(), None

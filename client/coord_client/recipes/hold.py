@@ -193,7 +193,7 @@ class Hold(Held):
     The release waits for the *work* under the hold, which consists of:
 
     - The block, or the function that was given to ``run`` or ``run_forever``. If it never returns,
-      it normally keeps the hold.
+      it keeps the hold.
     - Calls of ``asyncio.to_thread`` and ``run_in_executor`` that the block or function makes. The
       client wraps them on the hold's event loop. If the block ends normally while ``is_held`` is
       True, only cancelled or timed-out calls count.
@@ -204,7 +204,7 @@ class Hold(Held):
     If a signal or ``SystemExit`` interrupts a block in a task or the main thread, the work also
     includes the non-daemon threads and pool calls that started after the block began. This covers
     ``concurrent.futures`` and AnyIO pools. Queued calls count too; to drop them, call
-    ``pool.shutdown(cancel_futures=True)`` in a ``finally`` clause. With asyncio, signals normally
+    ``pool.shutdown(cancel_futures=True)`` in a ``finally`` clause. With asyncio, signals
     have this effect only under :func:`coord_client.run`, and other tasks' ``to_thread`` calls do
     not count.
 

@@ -230,7 +230,7 @@ class Partitioner:
         """Like :meth:`run`, but continue until cancelled or the client closes.
 
         If ``work`` returns or raises, its partition is released and started again after a pause,
-        while other partitions go on. While ``work`` keeps failing, the failures are normally logged
+        while other partitions go on. While ``work`` keeps failing, the failures are logged
         and the pause grows to 30 seconds. Permanent errors of the partitioner itself, such as
         NoAuthError and ForeignPathError, are raised.
 

@@ -48,7 +48,7 @@ class Scheduler:
     process pauses after three consecutive runs hang. Each further hung run at least doubles the
     pause, until one of that process's runs ends.
 
-    A run normally costs three or four writes of about 5 kB in all, and up to two small ones for
+    A run costs three or four writes of about 5 kB in all, and up to two small ones for
     each further process. A job that three processes run every second therefore fills the cluster's
     change history, which is fixed at 100,000 entries, in about five hours.
 
@@ -126,7 +126,7 @@ class Scheduler:
     async def run_forever(self, work: Work) -> None:
         """Call ``work(run)`` for each run this process gets, until cancelled or the client closes.
 
-        ``work`` is cancelled if its hold is lost. Its exceptions are normally logged and recorded,
+        ``work`` is cancelled if its hold is lost. Its exceptions are logged and recorded,
         and the schedule goes on. A run is never retried. Only errors that rule out scheduling are
         raised, such as NoAuthError and ForeignPathError.
         """
@@ -189,7 +189,7 @@ def _failure(task: asyncio.Task[None], run: ScheduledRun, subject: str) -> BaseE
     error = None if task.cancelled() else task.exception()
     if task.cancelled() and not run.is_revoked:
         error = MisuseError("work raised CancelledError, although the scheduler did not cancel it")
-    # Once the hold has ended, a CoordError usually means a lost hold, which was logged already.
+    # Once the hold has ended, a CoordError is taken to mean a lost hold, which was logged already.
     if error is not None and (run.is_valid or not isinstance(error, CoordError)):
         log.error("%s failed: %r", subject, error, exc_info=error)
     return error
@@ -200,6 +200,6 @@ class _Log:
         log.log(logging.INFO if name == "scheduled" else logging.DEBUG, "%s", message)
 
     def warning(self, name: str, message: str, /, **fields: object) -> None:
-        # Skip failed and hung runs, which have normally been logged already.
+        # Skip failed and hung runs, which have been logged already.
         if name != "run_failed" and not (name == "run_timed_out" and fields["detail"]):
             log.warning("%s", message)

@@ -38,7 +38,7 @@ _AHEAD_CHECKED_MAX: Final = 16
 """The most predecessors whose absence a grant transaction checks. With more, it is cheaper to list
 the queue again."""
 _last_contended: Final[WeakKeyDictionary[Client, str]] = WeakKeyDictionary()
-"""The path of the Lock or LeaderElection that each client last found busy. Normally, one
+"""The path of the Lock or LeaderElection that each client last found busy. For other paths, one
 transaction joins the queue and takes a free lock. That would probably fail for a recently busy
 lock, so the client joins its queue first, and takes it in a separate step."""
 

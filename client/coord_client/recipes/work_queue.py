@@ -88,7 +88,7 @@ class Job(Hold):
     ``async with job`` acknowledges the item. If the block raises an Exception, the item is
     delivered again after the queue's backoff, or becomes a dead letter after its last attempt.
 
-    A shutdown normally returns the item at once and does not count as an attempt.
+    A shutdown returns the item at once, and does not count as an attempt except as stated below.
 
     The item is returned without a backoff if the block ends after ``is_held`` or ``wait_lost`` has
     reported a request to stop. That attempt is not counted unless the job is lost, the cluster is
@@ -110,7 +110,7 @@ class Job(Hold):
         self._is_settled = self._is_removed = self._has_failed = self._is_interrupted = False
         self._delivery = delivery or Delivery(Deliveries(queue, None, 0), name_of(claim.path))
         self.attempt: Final = self._delivery.attempt
-        """The number of this attempt, from 1. A shutdown normally does not count as an attempt."""
+        """The number of this attempt, from 1. :class:`Job` says which attempts are not counted."""
         self.id: Final = name_of(claim.path)
         """The item's id, as :meth:`WorkQueue.put` returns it. A redelivered item keeps its id."""
         self.priority: Final = int(self.id[:3])
@@ -197,7 +197,7 @@ class Job(Hold):
             self._queue.client.clean_up(self.release())
 
     async def release(self, timeout_s: float | None = None) -> None:
-        """Release the job. The item normally keeps its position; see :meth:`Hold.release`."""
+        """Release the job. The item keeps its position; see :meth:`Hold.release`."""
         check_loop(self._loop)
         self._is_settled = True
         self._is_interrupted |= self._has_reported_revocation and not self._has_failed

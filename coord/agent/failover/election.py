@@ -64,7 +64,7 @@ def check_shell_command(option: str, command: str | None) -> None:
 
 
 class ResourceError(Exception):
-    """The resource cannot run here now. A leader normally resigns and campaigns again later."""
+    """The resource cannot run here now. A leader resigns and campaigns again later."""
 
 
 class Resource:

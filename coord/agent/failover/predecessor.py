@@ -95,7 +95,7 @@ class PredecessorCheck:
         )
         is_reported = False
         while True:
-            # A host normally records its stop before it deletes its "stopping" znode. List the
+            # A host records its stop before it deletes its "stopping" znode. List the
             # children first, so that the record is up to date if that znode has been deleted.
             names = await self._client.children(self._path, timeout_s=math.inf)
             found = await record.read(self._client, self._path)

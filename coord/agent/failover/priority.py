@@ -1,7 +1,7 @@
 """Priorities on top of a first-come, first-served queue.
 
 All coord versions share the queue. A priority takes effect only through handovers: a resigning
-leader normally hands over to the best candidate, and a standby preempts by requesting a handover.
+leader hands over to the best candidate, and a standby preempts by requesting a handover.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 
 The guardian starts the job and enforces a lease that ``coord`` renews, so the job ends in time even
 if ``coord`` is stopped. If ``coord`` or a helper dies, one of the others kills the job. On Linux,
-the helpers are normally subreapers without other children, so all their descendants belong to the
+the helpers are subreapers without other children, so all their descendants belong to the
 job. Each has its own process group and blocks most signals.
 
 ``coord`` and the guardian exchange JSON arrays, one per line, over a socket:

@@ -82,7 +82,7 @@ _HARMLESS: Final = (
         "no table takes its value from this line",
     ),
 )  # fmt: skip
-"""Keywords, and why an unused line with such a keyword normally does no harm."""
+"""Keywords, and why an unused line with such a keyword does no harm."""
 _RISKS: Final = (
     ({"auth_hmac"}, UNAUTHENTICATED),
     (

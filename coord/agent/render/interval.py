@@ -2,7 +2,7 @@
 
 HAProxy may still be reloading when the command returns, and ignores another signal meanwhile.
 The modification time of a file in the state directory records the last run. The interval thus
-normally holds across restarts, and between processes that run the same command.
+holds across restarts, and between processes that run the same command.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Add virtual IP addresses to this host, and renew them while it is the leader.
 
-The lease is the time for which the leadership is certain. An address normally gets a lifetime
+The lease is the time for which the leadership is certain. An address gets a lifetime
 within the lease, so the kernel removes it even if this process is killed or frozen. With a short
 session timeout, the kernel could be too late, so a watchdog process removes the addresses. With
 on_outage = "keep", the addresses can outlast the session.

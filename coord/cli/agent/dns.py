@@ -49,7 +49,7 @@ def dns_command(**options: Any) -> Task:
 
     Queries outside the domain are refused, not forwarded. While the cluster is unreachable, answers
     come from the last known state, also after a restart. Without such a state, the reply is
-    SERVFAIL. An unknown service or tag normally gets NXDOMAIN, and one without an available
+    SERVFAIL. An unknown service or tag gets NXDOMAIN, and one without an available
     instance gets an empty answer. A reply too long for UDP is truncated; TCP returns up to 64 KiB.
 
     \b

@@ -120,9 +120,9 @@ def register_command(
     A check decides whether the instance is healthy and gets requests. Without one it is healthy at
     once, so requests fail until CMD listens: give at least --check-tcp.
 
-    SIGTERM or Ctrl-C normally drains the instance, waits for --drain-time, stops CMD and
-    deregisters. A second signal ends the wait. If CMD exits, coord deregisters and exits with the
-    same code.
+    SIGTERM or Ctrl-C drains the instance and waits for --drain-time if it is healthy, then stops
+    CMD and deregisters. A second signal ends the wait. If CMD exits, coord deregisters and exits
+    with the same code.
 
     \b
     Example:

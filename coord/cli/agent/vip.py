@@ -83,7 +83,7 @@ def vip_command(
 
     The commands of --on-gain, --on-loss and --on-standby run one at a time. They get
     COORD_ADDRESSES, COORD_PATH and COORD_ROLE, and COORD_TOKEN once the host has led. If the
-    cluster does not answer at startup, --on-standby normally runs after the failover time. The host
+    cluster does not answer at startup, --on-standby runs after the failover time. The host
     cannot take over before that command has ended and the health check has passed again.
 
     \b

@@ -128,7 +128,7 @@ class Poller:
         whose answers are needed to diagnose that.
         """
         # After the first successful poll, use a short timeout to keep polls on schedule. The
-        # members are normally known by then, and can be asked even if those in --hosts time out.
+        # members are known by then, and can be asked even if those in --hosts time out.
         timeout_s = self._patience_s if self._ids else self._target.timeout_s
         reports = await self._round(timeout_s)
         commit = caught_up.unconfirmed_commit([report.view for report in reports])

@@ -1,7 +1,7 @@
 """Let commands survive SIGHUP, unless it means that their terminal has closed.
 
 Service managers and logrotate send SIGHUP to ask for a reload. The kernel and shells send it when a
-terminal closes. A command then normally stops, because its user can no longer interrupt it.
+terminal closes. A command then stops, because its user can no longer interrupt it.
 """
 
 from __future__ import annotations

@@ -160,8 +160,8 @@ def _check_repeats(ctx: click.Context, given: list[_Given]) -> Iterator[str]:
             continue
         if option.metavar == SHELL_COMMAND:
             ctx.fail(f"{flag} takes one command; to run both, write {flag} 'FIRST && SECOND'")
-        # A user may expect both values to be used, so warn. Common options, durations and choices
-        # are usually repeated on purpose.
+        # A user may expect both values to be used, so warn. A repeated common option, duration or
+        # choice is taken as deliberate.
         if not isinstance(option, CommonOption) and option.type.name not in {"duration", "choice"}:
             yield f"{flag} was given more than once; using the last value"
 

@@ -43,7 +43,7 @@ def home() -> Path | None:
     packages = Path(__file__).parents[3]
     places = [packages, packages / SHARE]
     if packages.name in {"site-packages", "dist-packages"}:
-        # ``packages`` is usually in PREFIX/lib/python3.X, or on Windows in PREFIX/Lib.
+        # ``packages`` is in PREFIX/lib/python3.X, or on Windows in PREFIX/Lib.
         places += [prefix / SHARE for prefix in packages.parents[1:3]]
     elif packages.parent.name == "build":  # `make compile` copies the package below build/.
         places.append(packages.parents[1])

@@ -63,7 +63,7 @@ def export_command(target: context.Target, path: str, **values: Any) -> None:
     files that coord creates. Ephemeral znodes are left out. For a complete backup, use
     `coord backup`.
 
-    --readable keeps values, ACLs and types. The other destinations normally keep values, ACLs,
+    --readable keeps values, ACLs and types. The other destinations keep values, ACLs,
     versions, sequence counters and quotas, but make container and TTL znodes persistent; binary
     files also keep times and zxids. A ZooKeeper that holds data at PATH is refused.
 

@@ -333,7 +333,7 @@ def _describe(
         output.echo("  users: none; clients with SASL DIGEST-MD5 need theirs from --jaas")
     if is_dry_run and config.auth.required:
         # ZooKeeper accepts certificate and digest logins without a user account, but this
-        # configuration normally does not. The data may not show that clients use such logins.
+        # configuration does not. The data may not show that clients use such logins.
         output.echo("  login: required; a certificate or `addauth digest` needs a user")
     output.echo(
         f"  the source ends at zxid {made.source_zxid:#x}; coord continues after {made.revision:#x}"

@@ -148,7 +148,7 @@ class _Translator:
 
     def _standalone(self, myid: int, client: Address) -> None:
         """Configure a one-server cluster. The peer port derives from the client port, so that
-        servers on one host normally get different ones."""
+        servers on one host get different ones."""
         first = client.port + (100 if client.port + 100 + _PEER_PORTS <= 65_536 else -100)
         peers = [Address(_LOOPBACK, first + it) for it in range(_PEER_PORTS)]
         free = next((it for it in peers if not self._local.is_taken(it)), None)
@@ -210,7 +210,7 @@ class _Translator:
 
     def _peer(self, server: Server, servers: dict[int, Server]) -> Address:
         """Choose a server's peer address. ZooKeeper's servers on one host can share a quorum port,
-        since only the leader listens on it. coord's cannot, so such servers normally use their
+        since only the leader listens on it. coord's cannot, so such servers use their
         election ports."""
         # When choosing a voter's port, ignore observers. Some servers' files may omit them, and
         # every file must yield the same port.

@@ -49,7 +49,7 @@ class PeerCalls:
     ) -> None:
         """Send a request to another server. Raises LimitError if too many are unanswered.
 
-        ``done`` is normally called within twice CALL_MS_MAX, but not if ``conn`` closes first. Set
+        ``done`` is called within twice CALL_MS_MAX, but not if ``conn`` closes first. Set
         ``as_leader`` if ``member`` is asked because it is the leader. Other requests must be
         read-only, because their timeout error does not warn that the outcome is unknown.
         """

@@ -129,7 +129,7 @@ def is_in_force(
 ) -> bool:
     """Whether ``applied`` is a non-joint configuration with the members and roles in ``votes``.
 
-    A JOINING member normally counts as a voter. With ``needs_promotion``, a requested voter whose
+    A JOINING member counts as a voter. With ``needs_promotion``, a requested voter whose
     server has connected must first be promoted.
     """
     if applied.is_joint or {member.id for member in applied.members} != votes.keys():

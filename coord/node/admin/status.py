@@ -126,7 +126,7 @@ class NodeStatus:
     writes_refused: str = ""
     """Why this server refuses client writes for lack of space, or "" if no reason is known. The
     text has the same prefixes as ``shortage``. If this server's disk is full but a majority of the
-    voters has space, writes normally continue and only ``shortage`` is set."""
+    voters has space, writes continue and only ``shortage`` is set."""
     shortage_cause: Cause = Cause.NONE
     writes_refused_cause: Cause = Cause.NONE
     is_stuck: bool = False
@@ -141,7 +141,7 @@ class NodeStatus:
     lag: Lag = field(default_factory=Lag)
     earlier_commit: int | None = None
     """An index that covers what was committed a moment ago. Servers of older releases report no
-    ``lag``, so they normally count as caught up if they have applied this index."""
+    ``lag``, so they count as caught up if they have applied this index."""
     speeds: SpeedStatus | None = None
     """This voter's measurements of its disk and links."""
     slow: tuple[SlowServer, ...] = ()

@@ -151,7 +151,7 @@ class SpeedGuard:
     def keeps_waiting(self, peer: NodeId) -> bool:
         """Whether a partly received message counts as a sign of life from ``peer``.
 
-        A follower can normally keep waiting, because a slow leader steps down by itself. If a
+        A follower can keep waiting, because a slow leader steps down by itself. If a
         connected voter's release does not measure its links, the leader may not notice that it is
         slow. MIXED_PATIENCE_MS then limits the wait.
         """

@@ -216,7 +216,7 @@ class SpeedMonitor:
                 self._disk.began(now_ms)
                 self._housekeeping.write(LogWrite(is_probe=True), self._on_synced)
         self._rounds += 1
-        # Modulo SPREAD_MS, a round normally starts 61 ms later than the one before. 61 is near 100
+        # Modulo SPREAD_MS, a round starts 61 ms later than the one before. 61 is near 100
         # divided by the golden ratio, which spreads consecutive rounds evenly over the 100 ms.
         pause_ms = URGENT_ROUND_MS if is_urgent else ROUND_MS
         self._schedule(pause_ms + (self._rounds * 61 - now_ms - pause_ms) % SPREAD_MS)

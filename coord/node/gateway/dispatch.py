@@ -1,12 +1,12 @@
 """Serves each connection's requests in session order (guarantee 3 in docs/guide/guarantees.md).
 
-A session's writes are proposed in the order sent, normally without waiting for each other's
+A session's writes are proposed in the order sent, without waiting for each other's
 results. A read must see the session's earlier writes, so it waits in the connection's queue until
 this server has applied them. The read must not see the session's later writes, so those writes wait
 behind it, unless ``pipelining`` can propose them early. Some requests, such as pings, can bypass
 the queue.
 
-A linearizable read normally also waits for a ReadIndex exchange with the leader (a *read round*). A
+A linearizable read also waits for a ReadIndex exchange with the leader (a *read round*). A
 ZooKeeper client's non-linearizable read may wait briefly for another client's pending write to the
 same znode (see ``pending_writes``).
 

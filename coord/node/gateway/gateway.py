@@ -192,7 +192,7 @@ class Gateway:
         self.end_all("draining", "this server is stopping; reconnect to another")
 
     def end_all(self, reason: str, message: str) -> None:
-        """Close every connection. Sessions normally stay open, so that clients can resume them."""
+        """Close every connection. Sessions stay open, so that clients can resume them."""
         self.replies.end_many(self.connections, reason, message)
 
     def abandon_all(self, reason: str, message: str) -> None:

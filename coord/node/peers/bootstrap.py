@@ -5,7 +5,7 @@ servers could form a new, empty cluster beside the existing one, and both cluste
 writes and grant the same locks.
 
 Each initial member decides on its own, using the others' hellos (handshake messages), and all
-normally reach the same result. The first membership lists the initial members with their
+reach the same result. The first membership lists the initial members with their
 incarnations (the ids of their data directories). The cluster id is the hash of that membership. A
 bootstrap with other data directories therefore produces another cluster id, and the two clusters
 reject each other. An initial member may crash before it has stored the result. After the restart,

@@ -47,7 +47,7 @@ class Hello:
 
     Only an empty server may bootstrap or be added. Despite the name, an empty server may hold log
     entries, because a leader replicates to a new member before the membership change commits. A
-    server that is neither empty nor in the membership is normally refused as replaced or removed.
+    server that is neither empty nor in the membership is refused as replaced or removed.
     """
     index: int = 0
     """The sender's applied index. Of two hellos, the one with the higher index is taken to have the

@@ -49,7 +49,7 @@ class SessionHeartbeatsConfirmed(NamedTuple):
     ``has_space`` says whether enough voters have disk space for the cluster to accept writes.
     ``log_end`` is what the leader's last log index will be once its queued commands are appended.
     Older releases omit it. ``suspects`` holds (session, generation) for sessions that were reported
-    as absent. The receiver normally reports them too if it has not heard from their clients.
+    as absent. The receiver reports them too if it has not heard from their clients.
     """
 
     batch: int

@@ -1,6 +1,6 @@
 """Maintains the TCP links to other servers and sends message batches over them.
 
-Each server dials (connects to) each of its peers, so a pair of servers normally has two links. A
+Each server dials (connects to) each of its peers, so a pair of servers has two links. A
 server sends batches on the link that it dialled. A batch is dropped if a slow peer's queue is full.
 The handshake message is called a *hello*. The ``Roster`` decides which peers are accepted.
 

@@ -1,6 +1,6 @@
 """Lists the znodes of a subtree that changed after a revision, for reverts and reads of the past.
 
-The result is paged. A page normally lists each znode with its current state, and with its state
+The result is paged. A page lists each znode with its current state, and with its state
 before its first change on that page. The server keeps no record of earlier pages, so a znode that
 changed several times can appear on several pages. Only the first appearance shows the znode's state
 at the requested revision.

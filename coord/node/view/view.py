@@ -54,7 +54,7 @@ class View:
         return self._checks.spend(work)
 
     def at_one_revision(self, steps: Steps[_Result]) -> Steps[_Result]:
-        """Run ``steps`` with a budget of ONE_REVISION_WORK, so that it normally reads one revision
+        """Run ``steps`` with a budget of ONE_REVISION_WORK, so that it reads one revision
         without yielding."""
         checks = self._checks
         usual, checks.pause_at = checks.pause_at, checks.work + ONE_REVISION_WORK

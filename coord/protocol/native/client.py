@@ -37,7 +37,7 @@ class Reply(NamedTuple):
     """The reply to request ``xid``, as of ``revision``. ``code`` 0 means success.
     Clients also construct replies, sometimes with ``xid`` 0.
 
-    On an error ``body`` is normally (message, detail), followed by the cause if there is one.
+    On an error ``body`` is (message, detail), followed by the cause if there is one.
     """
 
     xid: int

@@ -1,7 +1,7 @@
 """Decodes multi and multiRead: (MultiHeader, record) pairs, ended by a header marked done.
 
 A malformed record, or a read among writes, fails the whole request with ProtocolError. An operation
-with invalid arguments is normally decoded as a ``Refuse``, which fails when it is applied. Thus, if
+with invalid arguments is decoded as a ``Refuse``, which fails when it is applied. Thus, if
 an earlier operation fails too, the client gets the earlier error.
 
 The *result formats* are the opcodes of the operations' results, one byte each.

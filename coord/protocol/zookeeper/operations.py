@@ -74,7 +74,7 @@ class CreateRecord:
         """Build the request.
 
         ZooKeeper checks the parent before the new znode's name. To keep that order, an invalid name
-        is usually replaced by INVALID_NAME, which the state machine refuses after checking the
+        is replaced by INVALID_NAME, which the state machine refuses after checking the
         parent.
         """
         if self.path is None:

@@ -63,7 +63,7 @@ def fields_in_steps(command: bytes) -> Generator[None, None, list[Any]]:
 
 def takes_long(ctx: ApplyContext, payload: bytes) -> bool:
     """Whether a command is a large transaction, closes or expires a session with many ephemeral
-    znodes, or joins the parts of a large write. Applying such a command usually takes several
+    znodes, or joins the parts of a large write. Applying such a command takes several
     steps."""
     if is_transaction(payload):
         return len(payload) > _STEP_BYTES

@@ -180,9 +180,9 @@ def _takes_steps(operation: list[Any]) -> bool:
 def _prepare(
     ctx: ApplyContext, operation: list[Any], unloaded: bytes
 ) -> Generator[None, None, None]:
-    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is normally
-    empty. When the operation is retried after UnloadedAclError, ``unloaded`` is the long stored ACL
-    that its permission check needs."""
+    """Do the slow parts of an operation in steps, before it is applied. ``unloaded`` is empty at
+    the first attempt. When the operation is retried after UnloadedAclError, ``unloaded`` is the
+    long stored ACL that its permission check needs."""
     kind, tree = operation[0], ctx.tree
     if kind == _CREATE and operation[1].endswith(STATS_SUFFIX):
         # Creating a quota's stats znode counts the znodes of the subtree. That relies on stored

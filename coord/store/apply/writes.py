@@ -60,7 +60,7 @@ def apply_writes(ctx: ApplyContext, entries: LogSlice, start: int, stop: int) ->
     A session's writes take effect exactly once and in order (Raft §8, dissertation §6.3). After a
     leader change or a reconnect, the log can hold a write twice, or without its predecessor. A
     session's write is therefore executed only if it carries the current generation and next
-    sequence number. Its result, even an error, is normally stored until the client acknowledges it,
+    sequence number. Its result, even an error, is stored until the client acknowledges it,
     so that a duplicate gets the original reply. ``in_flight_max`` bounds the number of stored
     results. If a write fails the loop's simplified check of these rules, ``apply_write`` makes the
     final decision.

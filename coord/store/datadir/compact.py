@@ -6,7 +6,7 @@ are older snapshots. The remaining entries are copied to a new log file.
 
 A server can start from the directory even if the command is interrupted. The tree and snapshots
 are changed by the server's own crash-safe code, and a verified copy replaces the log atomically.
-Extra space is normally needed only for a new snapshot and the log's copy.
+Extra space is needed only for a new snapshot and the log's copy.
 """
 
 from __future__ import annotations

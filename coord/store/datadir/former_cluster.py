@@ -27,7 +27,7 @@ class FormerCluster:
     voters: tuple[NodeId, ...]
     session_wait_ms: int
     """How long the former cluster's clients are assumed to keep using their locks after that
-    cluster stops. The restored server normally waits for this time to pass before it first
+    cluster stops. The restored server waits for this time to pass before it first
     serves."""
     replaced: bool = False
     """Whether the server has finished its initial wait before serving, which later starts then

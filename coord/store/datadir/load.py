@@ -137,9 +137,9 @@ class Loader:
         if len(data) > INLINE_DATA_BYTES_MAX:
             flags |= records.BLOB
             self._blobs += 1
-            # A large value is stored separately, under a key that normally contains the revision
-            # that wrote it. An import uses a counter instead. The counter stays far below the
-            # cluster's first revision, so the keys of later writes cannot collide with this one.
+            # A large value is stored separately, under a key that contains the revision that wrote
+            # it. An import uses a counter instead. The counter stays far below the cluster's first
+            # revision, so the keys of later writes cannot collide with this one.
             blob = blob_key(*divmod(self._blobs, 2**16))
             self._put(tables.blobs, blob, data)
             data = blob

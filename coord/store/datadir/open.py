@@ -146,7 +146,7 @@ def _make_directory(directory: Path) -> None:
 
 def _make_room(directory: Path, reserve: ReserveFile, free_bytes: Callable[[], int]) -> None:
     """Free disk space before the log is opened, because opening it writes a checkpoint. If the disk
-    is nearly full, release the reserve file. ``SpaceGuard`` normally does that, but is created only
+    is nearly full, release the reserve file. ``SpaceGuard`` does that too, but is created only
     after the log is open."""
     remove_leftovers(directory)
     if free_bytes() < reserve.size // 2:
@@ -160,7 +160,7 @@ def _require_own(directory: Path, owner: NodeId, node_id: NodeId) -> None:
 
 def _open_log(directory: Path, options: StoreOptions) -> Environment:
     path = directory / LOG
-    # The log normally reaches back to the older of the two retained snapshots, so it can outgrow
+    # The log reaches back to the older of the two retained snapshots, so it can outgrow
     # the tree. A full memory map could stop all members, so the map is much larger than needed.
     # It cannot be unlimited, because some machines have only 512 GiB of address space.
     map_bytes = _LOG_MAP_BYTES_MIN + 4 * (options.map_bytes + options.snapshots.log_bytes_min)

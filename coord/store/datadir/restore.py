@@ -112,7 +112,7 @@ class Restored:
     found_index: int
     revision: int
     session_wait_ms: int = 0
-    """How long the restored server normally waits at its first start, before serving clients, for
+    """How long the restored server waits at its first start, before serving clients, for
     the former cluster's sessions to expire."""
     last_write_ms: int = 0
     """The mtime of the source's most recently modified znode, or 0 if no znode has one."""
@@ -175,7 +175,7 @@ def restore(
     With ``isolated``, the new cluster is a copy that does not replace the source's cluster. With
     ``replacing``, any data in ``directory`` is set aside once the restore has succeeded, and
     ``source`` may be ``directory``. A server that has seen its former cluster running after an
-    earlier restore normally refuses to serve. With ``confirmed``, the record of that observation is
+    earlier restore refuses to serve. With ``confirmed``, the record of that observation is
     discarded.
 
     Raises ForeignDataError if either directory has unsuitable contents, CorruptionError if the

@@ -4,7 +4,7 @@ Revisions are fencing tokens, so the new cluster must start above every revision
 backup does not record what happened after it was taken, including earlier restores of the same
 file. The default starting revision therefore comes from the clock: it is the wall-clock time in
 milliseconds multiplied by REVISIONS_PER_MS. That number grows faster than a cluster can issue
-revisions, so it normally stays above them.
+revisions, so it stays above them unless the clock is wrong.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def start_revision(
     START_REVISION_MAX is ignored.
 
     ``source_wall_ms`` is the time of the newest write in the data being restored, or 0 if unknown.
-    ``floor`` normally comes from ``--revision-floor``. Raises ConfigError if ``floor`` is out of
+    ``floor`` comes from ``--revision-floor``. Raises ConfigError if ``floor`` is out of
     range, or if no ``floor`` is given and the clock is behind that data or too far in the future.
     """
     by_clock = clock_revision(wall_ms)

@@ -107,7 +107,7 @@ class Environment(Protocol):
     """A set of tables with one writer and any number of readers."""
 
     name: str
-    """The name used in error messages, normally the path of the file."""
+    """The name used in error messages, such as the path of the file."""
     failures: tuple[type[Exception], ...]
     """The engine's own exceptions, which reads, ``put`` and ``delete`` may raise."""
     damage: tuple[type[Exception], ...]

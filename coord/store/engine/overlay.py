@@ -147,8 +147,8 @@ def _end_of_match(rows: Rows, keys: list[bytes], at: int) -> int:
 
 
 def _insert(keys: list[bytes], new: list[bytes]) -> None:
-    """Insert ``new`` into ``keys``. Both are sorted. The new keys are usually close together. They
-    are then inserted with one slice assignment, so that the list's tail shifts only once."""
+    """Insert ``new`` into ``keys``. Both are sorted. If the new keys are close together, they
+    are inserted with one slice assignment, so that the list's tail shifts only once."""
     at, end = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
     if end - at <= _CLOSE_FACTOR * len(new):
         keys[at:end] = sorted(keys[at:end] + new)

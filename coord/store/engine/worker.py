@@ -1,6 +1,6 @@
 """Runs long jobs on a thread or inline.
 
-The jobs normally spend most of their time copying, hashing or waiting for child processes. These
+The jobs spend most of their time copying, hashing or waiting for child processes. These
 operations release the interpreter lock.
 """
 
@@ -19,7 +19,7 @@ if it is given to ``ThreadWorker``."""
 
 
 class Worker(Protocol):
-    """Runs long jobs, normally outside the event loop."""
+    """Runs long jobs outside the event loop."""
 
     def run(self, job: Callable[[], T], on_done: Callable[[T | CoordError], None]) -> None:
         """Run ``job``, then post a call of ``on_done`` with its result or CoordError. Any other

@@ -4,7 +4,7 @@ A log transaction is encoded as one record for the redo file (see ``redo_environ
 arrive while a record is in flight are grouped into the next record.
 
 The file has two halves, which are filled alternately. A record that does not fit in the current
-half may have to wait until the other half is checkpointed into LMDB, so a thread normally writes
+half may have to wait until the other half is checkpointed into LMDB, so a thread writes
 that record. A half holds 4 MiB by default.
 """
 
@@ -148,7 +148,7 @@ class DirectLogWriter(MeasuredLogWriter):
             self._post(partial(self._on_end, writing))
 
     def _persist(self, writing: _Writing) -> None:
-        """Commit a record that does not fit in the redo file's current half. This normally runs on
+        """Commit a record that does not fit in the redo file's current half. This runs on
         a thread, because it may wait for a checkpoint."""
         try:
             self._env.persist(writing.staged)

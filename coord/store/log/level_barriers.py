@@ -2,7 +2,7 @@
 
 After a downgrade, an old release may apply an entry that raises the level beyond what the release
 supports. It would then misread the entries that follow. To prevent this, a *barrier*
-(``commands.level_barrier``) normally precedes that entry. A barrier is a no-op command that the old
+(``commands.level_barrier``) precedes that entry. A barrier is a no-op command that the old
 release does not know, so the release stops there.
 """
 

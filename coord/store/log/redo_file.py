@@ -1,7 +1,7 @@
 """The redo file, which makes a write to the Raft log (a *commit*) durable with a single sync.
 
 The file is filled with zeros when it is created, so a commit does not have to sync a new file size.
-Commits are normally appended to one half of the file until that half is full, and then to the
+Commits are appended to one half of the file until that half is full, and then to the
 other. A half is reused only after a checkpoint has copied its commits into the log's LMDB file.
 """
 

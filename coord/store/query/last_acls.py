@@ -31,7 +31,7 @@ class LastAcls:
     """The last ACLs, in their stored encoding, of the znodes that one log entry deleted.
 
     Decoding an entry that ends a session with many ephemeral znodes takes about 200 ms. The entry's
-    encoded changes are therefore split into *pieces* of about 64 KiB. A search usually decodes only
+    encoded changes are therefore split into *pieces* of about 64 KiB. A search decodes only
     the pieces that contain the requested path. Several searches may be in progress at once.
     """
 

@@ -1,7 +1,7 @@
 """Reads and writes the snapshot file format, which backups also use.
 
     offset       content (a negative offset counts from the end of the file)
-    0            the image: the tree, normally as a compacted LMDB file, in whole pages
+    0            the image: the tree as a compacted LMDB file, in whole pages
     image size   descriptor (msgpack), then zeros that pad the file to a multiple of 4 KiB
     −48          magic "coordSN1", length of the image (u64)
     −32          SHA-256 of everything before

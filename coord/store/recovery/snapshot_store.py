@@ -1,7 +1,7 @@
 """Takes, sends, receives and installs snapshots.
 
 A snapshot is used, and the log compacted, only after ``SnapshotStorage.verify`` has checked it. The
-two newest snapshots and any being sent are normally kept.
+two newest snapshots and any being sent are kept.
 
 After a power loss, the tree is rebuilt from a snapshot, so a server whose snapshots do not reach
 its log takes a new one. It also replaces a *suspect* snapshot, which failed a check or a read. The
@@ -327,7 +327,7 @@ class SnapshotStore:
         return False
 
     def _put_off(self) -> None:
-        """Delay the retry of a failed snapshot, normally until the log grows by ``log_bytes_min``.
+        """Delay the retry of a failed snapshot until the log grows by ``log_bytes_min``.
 
         If the disk has no room for a snapshot, no delay is set. Writes may then be refused, so the
         log might never grow.
@@ -439,7 +439,7 @@ class SnapshotStore:
         return data
 
     def note_sending(self, checksum: bytes) -> None:
-        """Mark a snapshot as being sent. It and the entries after it are then normally kept when
+        """Mark a snapshot as being sent. It and the entries after it are then kept when
         the next snapshot is taken."""
         self._sent.add(checksum)
 

@@ -7,7 +7,7 @@ If free space keeps shrinking, the reserve is released to make room for those co
 returns, the reserve is allocated again and client writes resume.
 
 The same writes are also refused if the next snapshot would not fit, because compacting the log
-requires a snapshot. If a majority of voters has disk space, ``SpaceTracker`` normally allows writes
+requires a snapshot. If a majority of voters has disk space, ``SpaceTracker`` allows writes
 even though this server lacks space.
 """
 

@@ -56,9 +56,9 @@ EARLY_FLUSH_BYTES: Final = 2 * MIB
 happens only with large records. Large records do not share pages, so buffering more of them would
 save no page writes and only lengthen the engine's commit."""
 THREAD_BYTES: Final = 12 * MIB
-"""A flush that is estimated to write at least this much normally runs on a thread."""
+"""A flush that is estimated to write at least this much runs on a thread."""
 DENSE_THREAD_BYTES: Final = 1 * MIB
-"""A dense flush (``is_dense``) normally runs on a thread if it holds at least this much. Such a
+"""A dense flush (``is_dense``) runs on a thread if it holds at least this much. Such a
 flush spends its time in the kernel, which can take 15 ms per MiB to find new pages. The thread does
 not hold the GIL during that time, so it rarely delays the event loop."""
 WAITING_CHANGES_MAX: Final = 1_536
@@ -69,7 +69,7 @@ RECORD_BYTES: Final = 128
 """Memory that a buffered record takes besides its key and its bytes."""
 
 STEP_RECORDS: Final = 384
-"""A step of a commit or flush normally ends after about this many records."""
+"""A step of a commit or flush ends after about this many records."""
 STEP_BYTES: Final = 1 * MIB
 """A step also ends after about this many bytes of records."""
 MERGED_RECORDS: Final = 2_048

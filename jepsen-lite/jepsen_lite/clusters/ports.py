@@ -14,7 +14,7 @@ FIRST: Final = 23_000
 """The first port of the default range, which lies below the kernel's ephemeral ports."""
 COUNT: Final = 2_000
 BLOCK: Final = 200
-"""The number of ports that one file lock reserves. The lock normally keeps other runs from choosing
+"""The number of ports that one file lock reserves. The lock keeps other runs from choosing
 a port that this run has chosen but not yet bound."""
 
 

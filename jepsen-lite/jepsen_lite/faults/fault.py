@@ -53,8 +53,8 @@ class Fault(ABC):
 
     @abstractmethod
     async def verify(self) -> str:
-        """Check the fault's effect before :meth:`stop`, and describe what was found. Normally
-        raises NoEffectError if no effect is seen; the caller may then retry."""
+        """Check the fault's effect before :meth:`stop`, and describe what was found. Raises
+        NoEffectError if no effect is seen; the caller may then retry."""
 
     @abstractmethod
     async def stop(self) -> None:

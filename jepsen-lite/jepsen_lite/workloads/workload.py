@@ -23,7 +23,7 @@ ROOT: Final = "/jepsen"
 class Worker:
     """One client of a workload.
 
-    In a history, a process normally runs one operation at a time. An operation with an unknown
+    In a history, a process runs one operation at a time. An operation with an unknown
     outcome may still be running, so the worker takes a new ``process`` number after it.
     """
 

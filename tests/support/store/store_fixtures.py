@@ -104,7 +104,7 @@ class DirectoryMachine:
 
     def open(self) -> MemberStore:
         """Open the directory under the current boot. Snapshots are checked in this process, because
-        the child process that normally does so has its own tests."""
+        the child process that does so in a server has its own tests."""
         self.loop = Loop()
         store = open_member_store(
             self.directory,

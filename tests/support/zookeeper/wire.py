@@ -1,6 +1,6 @@
 """A minimal synchronous ZooKeeper client that exposes everything that the server sends.
 
-It uses one connection, normally with one request in flight, and keeps events in order. It shares no
+It uses one connection and keeps events in order. It shares no
 code with ``coord.protocol``, so that it cannot repeat a mistake made there.
 """
 

@@ -1,4 +1,5 @@
-"""Makes simulations reach code that normally runs only on large data, and counts how often they do.
+"""Makes simulations reach code that otherwise runs only on large data, and counts how often they
+do.
 
 THRESHOLDS lists the server's size limits that a run may lower. PROBES lists the functions whose
 calls are counted. Both refer to the server's code as ``module:name``, so update them when that code

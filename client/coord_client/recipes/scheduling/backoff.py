@@ -56,7 +56,7 @@ class Backoff:
     def share(self) -> float:
         """The fraction of a time window that this host waits before it claims a run.
 
-        The share is normally 0. A failure raises it, and it then shrinks toward 1/3 with each run
+        The share starts at 0. A failure raises it, and it then shrinks toward 1/3 with each run
         of another host. If all hosts have failed, they thus take turns, and a recovered host gets a
         run.
         """

@@ -1,4 +1,4 @@
-"""Queues password hashing and Kerberos checks, which normally run outside the event loop."""
+"""Queues password hashing and Kerberos checks, which run outside the event loop."""
 
 from __future__ import annotations
 

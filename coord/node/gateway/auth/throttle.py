@@ -87,7 +87,7 @@ class Throttle:
                 self._full_ms[key] -= rate.interval_ms
 
     def succeeded(self, source: str, name: str) -> None:
-        """Record a successful login. This user's later password logins from ``source`` are normally
+        """Record a successful login. This user's later password logins from ``source`` are
         exempt from PER_SOURCE, so that wrong guesses for other names cannot lock the user out."""
         self._known[source, name] = None
         if len(self._known) > ENTRIES_MAX:

@@ -164,7 +164,7 @@ class Connection:
         self.phase = Phase.NEW
         self.is_leaving = False
         """Whether the client's request to close its session was next in the queue when ``silence``
-        stopped serving requests. That request is normally proposed when the connection ends."""
+        stopped serving requests. That request is proposed when the connection ends."""
         self.is_lost = False
         """Whether ``Gateway.lost``, which releases the connection's resources, has been called."""
         self.session = NO_SESSION
@@ -174,7 +174,7 @@ class Connection:
         """How soon to expire the session if the client closes its socket and does not reconnect.
         0 means the normal timeout."""
         self.heard_ms = 0
-        """When the client's current silence began, usually at its last request. Taken from
+        """When the client's current silence began. Taken from
         ``Liveness.now_ms``, a cached monotonic time that can be slightly old."""
         self.confirmed_ms = 0
         """The time of the session's latest heartbeat that a leader has confirmed, or initially the

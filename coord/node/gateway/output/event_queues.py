@@ -6,7 +6,7 @@ order. One background job sends from the queues in turn.
 
 Log entries are applied in *batches*. *Matching* a batch means finding the watches that its changes
 trigger. While a batch is being matched, replies are also queued for any connection that might get
-an event from the batch. Heartbeat replies normally bypass the queue.
+an event from the batch. Heartbeat replies bypass the queue.
 
 A *share* is one connection's part of the events of one batch.
 """
@@ -270,7 +270,7 @@ class EventQueues:
 
     def limit_replies(self, conn: Connection) -> None:
         """Close the connection if the replies behind its events would overflow its send buffer.
-        ``Pause.EVENTS`` normally prevents that, so this check is for code that keeps producing
+        ``Pause.EVENTS`` prevents that, so this check is for code that keeps producing
         replies while the connection is paused."""
         queue = self._queues.get(conn)
         if queue is not None and queue.unsent > CONNECTION_OUTBOX_BYTES_MAX:

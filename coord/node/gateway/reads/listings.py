@@ -31,7 +31,7 @@ LISTED_AT_ONCE: Final = 2_000
 LISTED_BYTES_AT_ONCE: Final = 1 * MIB
 """A step ends early once the records that it has read reach this size."""
 LISTED_BETWEEN: Final = 200
-"""A list of at most this many names is normally read at once, without a job or a ``Listing``."""
+"""A list of at most this many names is read at once, without a job or a ``Listing``."""
 PAGE_BYTES_MAX: Final = 5 * MIB
 """A page of a ``Listing`` ends once its names reach this size. PAGE_CHILDREN_MAX names fit if each
 has at most 480 bytes."""

@@ -7,9 +7,9 @@ disk or waiting for the commit index. The read therefore waits until that entry 
 asking the leader.
 
 Unapplied entries are scanned only when a read arrives, so writes alone cost nothing. The wait is
-best effort. If an entry is still unapplied WAIT_MS_MAX after its scan, all waiting is suspended,
-normally until this server has applied the entry. This happens with a slow disk, a distant or dead
-leader, or a server that is catching up.
+best effort. If an entry is still unapplied WAIT_MS_MAX after its scan, all waiting is suspended
+until this server has applied the entry. This happens with a slow disk, a distant or dead leader, or
+a server that is catching up.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ WAIT_MS_MAX: Final = 50
 SCANS_MAX: Final = 64
 SCAN_STEPS: Final = 1_000
 """Bounds a scan of unapplied log entries to about 2 ms. An entry, an operation or STEP_BYTES of
-payload normally costs one step."""
+payload costs one step."""
 STEP_BYTES: Final = 4 * KIB
 LOOKUP_STEPS: Final = 10
 """The cost in steps of looking up a session's ephemeral znodes."""
@@ -175,7 +175,7 @@ class PendingWrites:
             return 1
         kind, changed = fields[0], scan.changed
         if fields[1] in self._attached:
-            # The writer is a client of this server. It normally notifies other clients after our
+            # The writer is a client of this server. It notifies other clients after our
             # reply, and by then the write is applied here.
             return 1
         steps, operations = 1, fields[6] if kind == rq.MULTI else [[kind, *fields[6:]]]

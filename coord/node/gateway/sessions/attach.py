@@ -3,7 +3,7 @@
 Except in read-only mode, opens and attaches are log entries, so all servers agree on their order.
 
 A client must never see an older state than it has seen before. If its last revision is ahead of
-this server's applied index, the handshake normally waits for the server to catch up. If that takes
+this server's applied index, the handshake waits for the server to catch up. If that takes
 too long, the handshake fails and the client tries another server. If the revision is ahead of the
 whole cluster, the cluster was restored or recreated and the session has expired.
 

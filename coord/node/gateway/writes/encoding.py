@@ -60,7 +60,7 @@ class Command(NamedTuple):
     """The client's original write, if the command depends on the tree."""
     revision: int = 0
     """The tree's revision when the encoding of ``source`` began. If the command has to wait for
-    room in the write window, and an ACL has changed since, ``source`` is normally encoded again."""
+    room in the write window, and an ACL has changed since, ``source`` is encoded again."""
     inherited_bytes: int = 0
     """The estimated size of the ACLs that apply will copy. They take as long to apply as ACLs in
     the payload, so the write window counts them too."""

@@ -3,7 +3,7 @@
 The log is first in, first out, so every write waits for all that were accepted before it. The
 *write window*, a budget of WINDOW_BYTES, keeps that wait short. A write's *cost* is its size plus
 OPERATION_BYTES per operation. While the window is full, connections wait in one queue. Small writes
-are normally exempt from the window if their connection has few writes in flight. Handshakes and
+are exempt from the window if their connection has few writes in flight. Handshakes and
 session closes are exempt too, because the connection limit already bounds their number.
 
 There are also *hard limits* on the number and bytes of writes in flight, far above the window. When

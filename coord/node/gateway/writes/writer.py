@@ -204,7 +204,7 @@ class Writer:
             return False
         if applied.code == _GAP:
             # An earlier write, or a part of this one, was reordered or lost on its way to the
-            # leader. The forwarder may not notice, because it normally suspects a loss only when
+            # leader. The forwarder may not notice, because it suspects a loss only when
             # none of this server's commands are being applied.
             self._forwarder.resend_later()
             return False

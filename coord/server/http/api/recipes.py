@@ -90,7 +90,7 @@ class Kind(NamedTuple):
     """The possible lengths of the root znode's value. A search skips values of other lengths."""
     is_mark: Callable[[bytes], bool]
     describe: Callable[[Look, str], Steps[dict[str, Any] | None]]
-    """Describes the recipe at a path. May return None if it is gone or unreadable."""
+    """Describes the recipe at a path. Returns None if it is gone or unreadable."""
     schema: dict[str, Schema]
     has_values: bool = True
     """Whether a description has the values of the recipe's children."""

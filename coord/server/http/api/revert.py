@@ -290,7 +290,7 @@ async def _read_file(call: Call, history: History, wanted: _Wanted, excluded: Ex
 
 def _fingerprint(wanted: _Wanted, plan: Plan) -> Steps[str]:
     """Identifies the writes and the state that they replace.
-    Skipped znodes normally do not count, because ephemeral ones come and go."""
+    Skipped znodes do not count, because ephemeral ones come and go."""
     digest = sha256(repr(wanted).encode())
     for action, path, znode, *_ in plan.items:
         if action != "skip":

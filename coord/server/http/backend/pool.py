@@ -71,7 +71,7 @@ class Callers:
 
     @asynccontextmanager
     async def dedicated(self, asked: Asked, client: str) -> AsyncIterator[Caller]:
-        """Yield an unshared connection, whose session normally ends with the block. Raises
+        """Yield an unshared connection, whose session ends with the block. Raises
         CoordError."""
         if len(self._own) >= CALLERS_MAX:
             raise LimitError(f"too many streaming requests on this server (limit {CALLERS_MAX})")

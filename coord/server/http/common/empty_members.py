@@ -1,6 +1,6 @@
 """Decides what null and an empty list mean in a request's body.
 
-Typed clients send these values for unset members, so they usually mean "unset". But a script whose
+Typed clients send these values for unset members, so they mean "unset". But a script whose
 lookup has failed sends the same values, and ignoring them could erase data or skip a check. A
 transaction therefore refuses them in some keys, such as ``version`` and the ``value`` of a set.
 """

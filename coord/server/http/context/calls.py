@@ -69,7 +69,7 @@ class Endpoint(NamedTuple):
     takes_file: bool = False
     """Whether the body is an export file. If so, the export parser checks its keys."""
     is_lenient: bool = False
-    """Whether unknown body keys that would normally be refused are only reported as ignored. This
+    """Whether unknown body keys that would otherwise be refused are only reported as ignored. This
     is for routes where a refusal could do harm, such as ending a session or leaving a lock held. A
     DELETE still refuses a key that asks for a dry run."""
     in_session: bool = False

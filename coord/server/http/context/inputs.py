@@ -1,6 +1,6 @@
 """Checks a request against its route's schemas, so that the client notices its mistakes.
 
-An unknown query parameter is refused. An unknown body key is normally refused if it looks like a
+An unknown query parameter is refused. An unknown body key is refused if it looks like a
 value, a condition or an option, unless a refusal could do harm. Tolerated keys are reported in
 the response's ``ignored`` member. The handlers check the values of known parameters and keys.
 """
@@ -44,7 +44,7 @@ _WRAPPERS: Final = frozenset(
 """Unknown keys under which a client may have nested its options. Their contents are checked."""
 _AMBIGUOUS: Final = frozenset({"version", "revision", "release", "token"})
 """Keys that may name either a condition or unrelated data, such as a build name or a proxy's token.
-As unknown keys, they are normally ignored if they hold text that is not an integer."""
+As unknown keys, they are ignored if they hold text that is not an integer."""
 _WRITE_CONDITIONS: Final = frozenset({"version", "guard", "token", "prevexist", *CONDITIONS})
 _ZERO_IS_UNSET: Final = frozenset({"revision", "compare"})
 _INTEGER: Final = re.compile(r"\s*-?\d+\s*")
