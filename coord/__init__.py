@@ -23,8 +23,8 @@ coord.testing   an in-process cluster and a pytest plugin for testing applicatio
 coord.cli       the ``coord`` command
 =============== =====================================================================
 
-The client library, ``coord_client``, imports only the version, ``coord.model``, ``coord.protocol``
-and ``coord.tls``. See ``docs/internals/architecture.md``.
+The client library, ``coord_client``, imports only the version, the clocks, ``coord.model``,
+``coord.protocol`` and ``coord.tls``. See ``docs/internals/architecture.md``.
 
 PYTEST_DONT_REWRITE: without this marker, pytest warns if this package was imported before pytest
 started.

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from coord.clocks import boot_clock_ns
 from coord.model.errors import AuthFailedError, CoordError, ProtocolError
 from coord.model.requests import Auth
 from coord_client._network.cluster_choice import Action, ClusterChoice, Survey
@@ -23,7 +24,6 @@ from coord_client._network.transport import (
     random_spread,
     reason_of,
 )
-from coord_client._runtime.clocks import boot_clock_ns
 from coord_client._runtime.log import log, outage_log
 from coord_client.hosts import Host, Rotation, shuffled
 from coord_client.operations import NEVER_MS

@@ -5,25 +5,22 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from coord.clocks import boot_clock_ns
 from coord.node.ports import Clock
 from coord.server.threads import in_thread
 
 NANOSECONDS_PER_MS: Final = 1_000_000
-_MONOTONIC: Final = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_MONOTONIC
-"""On macOS, only the raw clock both counts the time in system suspend and never steps backwards."""
-_BOOT_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", _MONOTONIC)
 
 
 class SystemClock:
     def monotonic_ms(self) -> int:
-        return time.clock_gettime_ns(_BOOT_CLOCK) // NANOSECONDS_PER_MS
+        return boot_clock_ns() // NANOSECONDS_PER_MS
 
     def wall_ms(self) -> int:
         return time.time_ns() // NANOSECONDS_PER_MS

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -68,9 +69,10 @@ def test_macos_measures_leases_with_the_raw_clock(monkeypatch):
         patch.delattr(time, "CLOCK_BOOTTIME")
         patch.setattr(time, "clock_gettime", reader)
         patch.setattr(time, "clock_gettime_ns", reader)
+        clocks = SimpleNamespace(**runpy.run_path(root / "coord/clocks.py"))
+        patch.setitem(sys.modules, "coord.clocks", clocks)
         runpy.run_path(root / "coord/agent/jobs/guardian.py")["now"]()
         runpy.run_path(root / "coord/app/parts.py")["SystemClock"]().monotonic_ms()
-        client = runpy.run_path(root / "client/coord_client/_runtime/clocks.py")
-        client["boot_clock_ns"]()
-        client["loop_clock_s"]()
+        clocks.boot_clock_ns()
+        clocks.loop_clock_s()
     assert [call.args for call in reader.call_args_list] == [(time.CLOCK_MONOTONIC_RAW,)] * 4

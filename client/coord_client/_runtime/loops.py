@@ -10,8 +10,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from coord.clocks import loop_clock_s
 from coord.model.errors import MisuseError
-from coord_client._runtime.clocks import loop_clock_s
 from coord_client._runtime.private import private
 
 FROZEN_CLOCK: Final = (

@@ -30,11 +30,11 @@ import selectors
 import signal
 import socket
 import sys
-import time
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
 from coord.agent.jobs import descendants, terminal
+from coord.clocks import boot_clock_ns
 
 KILL_MARGIN_S: Final = 0.25
 """SIGKILL is due at least this long before the lease expires, to give it time to take effect."""
@@ -48,9 +48,6 @@ _TO_GROUP: Final = frozenset(
 """These signals are forwarded to the job's whole process group, as a shell or terminal would send
 them. Other forwarded signals go to its main process."""
 
-_MONOTONIC: Final = time.CLOCK_MONOTONIC_RAW if sys.platform == "darwin" else time.CLOCK_MONOTONIC
-"""macOS needs the raw clock, which advances during system suspend and never steps backwards."""
-_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", _MONOTONIC)
 _TICK_S: Final = 0.1
 """The main loop's longest wait. It is short because timeouts do not count system suspend."""
 _REPORT_AFTER_S: Final = 2.0
@@ -69,7 +66,7 @@ class Launch(NamedTuple):
 
 def now() -> float:
     """The lease clock. All processes share it, and it advances while the machine is suspended."""
-    return time.clock_gettime(_CLOCK)
+    return boot_clock_ns() / 1e9
 
 
 def encode(*fields: object) -> bytes:

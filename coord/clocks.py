@@ -1,4 +1,7 @@
-"""Monotonic clocks that keep running while a test replaces ``time.monotonic``."""
+"""The monotonic clocks of the server, the client and the agent.
+
+They keep running while an application's test replaces ``time.monotonic``.
+"""
 
 from __future__ import annotations
 
