@@ -64,6 +64,8 @@ class Cause(StrEnum):
     """The server runs 0.1.0, which does not know the ACL scheme for inheritance."""
     SEQUENCE_COUNTERS = "sequence_counters"
     """A revert would advance the sequence counters too far."""
+    NEWER_FORMAT = "newer_format"
+    """A readable export was written by a later release."""
     WITHDRAWN = "withdrawn"
     """A request timed out, and the cluster has confirmed that it will not be carried out."""
 

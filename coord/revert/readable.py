@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from coord.model import acl_syntax, inherit_rules
 from coord.model.acl import Acl
+from coord.model.causes import Cause
 from coord.model.errors import BadArgumentsError, LimitError
 from coord.model.limits import ACL_ENTRIES_MAX, DATA_BYTES_MAX, KIB, TTL_MS_MAX
 from coord.model.paths import ROOT, check_path
@@ -25,8 +26,6 @@ from coord.revert.acls import is_redacted
 from coord.revert.json_reader import JsonReader, quoted
 
 VERSION: Final = 1
-UPGRADE: Final = "upgrade coord"
-"""The end of the error message for a newer format version, by which callers recognize it."""
 FILE_MIB_MAX: Final = 64
 """The command line's default size limit for a readable export, which is held in memory."""
 TOP: Final = "."
@@ -188,7 +187,8 @@ def read(raw: bytes, znodes_max: int | None = None, *, is_secret: bool = False) 
         if key == _MARK:
             version = reader.integer(1, INT32_MAX)
             if version > VERSION:
-                raise reader.error(f"this export has format version {version}; {UPGRADE}")
+                problem = f"this export has format version {version}; upgrade coord"
+                raise reader.error(problem).because(Cause.NEWER_FORMAT)
         elif key == "path":
             path = _checked(reader, reader.string())
         elif key == "excluded":

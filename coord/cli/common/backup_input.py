@@ -70,7 +70,7 @@ def read_readable_export(
                 raw = _read_at_most(packed, mib_max)
         return to_end(read(raw, is_secret=is_secret))
     except (BadArgumentsError, LimitError) as error:
-        raise type(error)(f"{name}: {error}") from error
+        raise type(error)(f"{name}: {error}").because(error.cause) from error
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise CorruptionError(f"{name}: the compressed data is damaged: {error}") from error
     except OSError as error:

@@ -23,9 +23,9 @@ from coord.cli.common.progress import Progress
 from coord.cli.common.signals import terminating
 from coord.migrate.replay import read_file
 from coord.migrate.staging import staged
+from coord.model.causes import Cause
 from coord.model.errors import BadArgumentsError, CorruptionError, DirectoryInUseError, StorageError
 from coord.model.safe_advice import NO_SNAPSHOT, TAKE_SNAPSHOT
-from coord.revert.readable import UPGRADE
 from coord.store.datadir.aside import holds_data, mention
 from coord.store.datadir.check_process import CheckProcessError
 from coord.store.datadir.examine import Examined, examine_backup, examine_directory
@@ -152,11 +152,12 @@ def _verify_export(source: Path, *, as_json: bool) -> int:
 
 
 def _verify_readable(source: Path, *, as_json: bool) -> int:
-    znodes, problem = None, ""
+    znodes, problem, code = None, "", exits.OK
     try:
         znodes = len(read_readable_export(source).znodes)
     except (BadArgumentsError, CorruptionError) as error:
         problem = str(error)
+        code = exits.DATA if error.cause == Cause.NEWER_FORMAT else exits.STORAGE
     if as_json:
         fields = _fields(source, _verdict_on(source, problem))
         output.json_line(fields | {"kind": "readable export", "znodes": znodes})
@@ -166,9 +167,7 @@ def _verify_readable(source: Path, *, as_json: bool) -> int:
         click.echo(output.styled(f"{source}: valid", output.GOOD))
         output.echo(f"  {'znodes':<12}{znodes:,}")
         output.echo("  → this is a readable export: load it with `coord load`")
-    if problem.endswith(UPGRADE):
-        return exits.DATA
-    return exits.STORAGE if problem else exits.OK
+    return code
 
 
 def _fields(source: Path, found: Examined) -> dict[str, Any]:
