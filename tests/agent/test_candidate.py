@@ -100,8 +100,10 @@ def _crash(cluster, host):
 
 
 @pytest.mark.slow
-async def test_the_highest_priority_succeeds_but_does_not_preempt(join, coord_cluster):
-    """That holds for a leader that resigns and for one that disappears."""
+async def test_the_highest_priority_wins_the_next_election_but_does_not_preempt(
+    join, coord_cluster
+):
+    """This holds whether the leader resigns or crashes."""
     first, low = await join("first"), await join("low", priority=50)
     middle, high = await join("middle", priority=150), await join("high", priority=200)
     assert first.is_active
@@ -114,7 +116,7 @@ async def test_the_highest_priority_succeeds_but_does_not_preempt(join, coord_cl
 
 
 @pytest.mark.slow
-async def test_a_requested_successor_stays_whatever_its_priority(join):
+async def test_a_handover_goes_to_the_requested_host_regardless_of_priority(join):
     """An operator can move the resource away from the preferred host."""
     high, low = await join("high", priority=200), await join("low", priority=50)
     await join("middle")
@@ -141,8 +143,8 @@ async def test_preemption_waits_for_its_delay(join):
 
 
 @pytest.mark.slow
-async def test_a_candidate_without_priorities_shares_the_election(join, coord_cluster):
-    """It sees plain identities in the queue, as release 0.2.0 does, and counts as priority 100."""
+async def test_a_plain_leader_election_client_takes_part_with_priority_100(join, coord_cluster):
+    """The client sees plain identities in the queue, as release 0.2.0 does."""
     leader, _ = await join("leader", priority=150), await join("low", priority=50)
     async with connect(coord_cluster.hosts) as client:
         plain = LeaderElection(client, "/vip", "plain")
@@ -155,7 +157,7 @@ async def test_a_candidate_without_priorities_shares_the_election(join, coord_cl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sessions_end", [False, True])
-async def test_a_kept_resource_does_not_move_after_an_outage(
+async def test_a_resource_kept_during_an_outage_does_not_move_afterwards(
     join, coord_cluster, monkeypatch, sessions_end
 ):
     """If the sessions have ended, the standby is elected first and has to yield."""
@@ -182,7 +184,9 @@ async def test_a_kept_resource_does_not_move_after_an_outage(
 
 
 @pytest.mark.slow
-async def test_a_kept_resource_stops_when_the_cluster_names_a_successor(join, coord_cluster):
+async def test_a_resource_kept_during_a_partition_stops_once_a_new_leader_is_seen(
+    join, coord_cluster
+):
     """Only the holder was cut off, so the standby does not wait for it."""
     holder, standby = await join("holder", keeps=True), await join("standby", keeps=True)
     _crash(coord_cluster, holder)
@@ -215,7 +219,7 @@ async def test_the_log_gives_the_cause_of_a_stop_first_and_ends_with_the_new_sta
 
 @pytest.mark.slow
 async def test_a_failure_that_repeats_is_logged_once(join):
-    """The candidate wins each election, and finds the record of a failed stop."""
+    """The candidate wins each election, and each time finds the record of a failed stop."""
     first, second = await join("first"), await join("second")
     stuck = replace(Record("gone", "gone", "unknown"), stop_failed=True)
     await first.client.set("/vip/active", stuck.encode())
@@ -232,7 +236,9 @@ async def test_a_failure_that_repeats_is_logged_once(join):
 
 @pytest.mark.slow
 async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch):
-    """The record has the identity of the lower one, which does not know it as its own."""
+    """The previous leader's record has the identity of the lower-priority candidate, but another
+    host name. That candidate must not yield by priority, or the other would yield back to it.
+    """
     # The handover to "high" takes "low" out of the queue for a moment. Only a host that would
     # otherwise fence waits for it to return; any other may rightly lead without yielding.
     monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
@@ -249,7 +255,7 @@ async def test_candidates_do_not_yield_to_each_other_for_ever(join, monkeypatch)
 
 @pytest.mark.slow
 async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, monkeypatch):
-    """It reaches the cluster, but its stop takes longer than the time to confirm one."""
+    """The host can reach the cluster, but its stop takes longer than the confirmation timeout."""
     monkeypatch.setattr(predecessor, "CONFIRM_S", 3_600)
     old, new = await join("old"), await join("new", fence_cmd="true")
     old.may_stop.clear()
@@ -269,7 +275,9 @@ async def test_a_host_that_is_still_stopping_is_not_fenced(join, coord_cluster, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("status", [0, 1])
-async def test_a_takeover_is_finished_after_fencing(join, coord_cluster, tmp_path, status):
+async def test_a_takeover_is_not_interrupted_while_the_fence_command_runs(
+    join, coord_cluster, tmp_path, status
+):
     """While the command runs, the old leader confirms its stop and a handover is requested."""
     fence = f"until test -e {tmp_path}/off; do sleep 0.02; done; touch {tmp_path}/done"
     old, new = await join("old"), await join("new", fence_cmd=f"{fence}; exit {status}")
@@ -287,8 +295,10 @@ async def test_a_takeover_is_finished_after_fencing(join, coord_cluster, tmp_pat
     assert not new.saw("failed")
 
 
-def test_a_host_knows_its_record_in_a_new_network_namespace(monkeypatch):
-    """It also knows one of release 0.2.0, but not that of another host or resource."""
+def test_a_host_recognizes_its_leader_record_in_a_new_network_namespace(monkeypatch):
+    """A record in the format of release 0.2.0 also matches. A record of another host or resource
+    does not.
+    """
     before = Record.local("a", "disk")
     assert replace(before, machine="").is_from(before)
     monkeypatch.setattr(Path, "readlink", lambda _: "net:[1]")
@@ -303,6 +313,6 @@ def test_a_host_knows_its_record_in_a_new_network_namespace(monkeypatch):
     assert {"identity", "host", "instance", "token", "stop_failed"} < {*json.loads(before.encode())}
 
 
-def test_the_servers_give_the_grace_period_that_the_agent_counts_on():
+def test_the_servers_expiry_grace_period_is_at_least_what_the_agent_assumes():
     """A short failover time would otherwise leave an address on two hosts."""
     assert EXPIRY_GRACE_S * 1_000 <= GRACE_MS

@@ -75,7 +75,7 @@ async def test_http(response, failure):
 
 
 async def test_http_timeout():
-    """A server that accepts and never answers fails."""
+    """The check fails if the server accepts the connection but never replies."""
     async with serving(None) as endpoint:
         check = Check(http=f"http://{endpoint}", timeout_s=0.1)
         assert await probe(check) == "HTTP check: timed out after 0.1 s"
@@ -106,8 +106,8 @@ async def test_command(command, failure):
         'name={}; ps axww | grep -q "[${{name%%-*}}]-${{name#*-}}"',
     ],
 )
-async def test_a_search_for_a_process_does_not_find_the_check(command):
-    """It found its own shell, or the same check of another task, and so could never fail."""
+async def test_a_process_search_does_not_match_the_check_command_itself(command):
+    """A check that matched its own shell, or the same check of another task, could never fail."""
     name = f"x-{uuid.uuid4().hex}"
     check = Check(cmd=command.format(name), timeout_s=PATIENT_S)
     assert all(await asyncio.gather(*(probe(check) for _ in range(4))))
@@ -117,8 +117,8 @@ async def test_a_search_for_a_process_does_not_find_the_check(command):
     await process.communicate(b"\n")
 
 
-async def test_a_hung_search_does_not_hold_up_the_others(tmp_path):
-    """While `docker ps` hung, each such check waited for the timeouts of all others."""
+async def test_a_hung_process_search_does_not_delay_other_checks(tmp_path):
+    """Otherwise, while `docker ps` hangs, each such check would wait for all others to time out."""
     began = tmp_path / "began"
     hung = asyncio.create_task(probe(Check(cmd=f": ps; touch {began}; sleep 600", timeout_s=600)))
     await until(began.exists)
@@ -129,8 +129,8 @@ async def test_a_hung_search_does_not_hold_up_the_others(tmp_path):
 
 
 @pytest.mark.needs("pgrep")
-async def test_a_search_for_a_process_does_not_find_coords_arguments(coord_cluster):
-    """The name is in the option itself, and here in the path too."""
+async def test_a_process_search_does_not_match_coords_command_line(coord_cluster):
+    """The pattern appears in the --check-cmd option, and here also in the election path."""
     name = uuid.uuid4().hex
     options = ["--hosts", coord_cluster.hosts, "--check-cmd", f"pgrep -f {name}", "--rise", "1"]
     argv = [sys.executable, "-m", "coord", "elect", f"/{name}", *options, "--wait", "0", "true"]
@@ -142,8 +142,10 @@ async def test_a_search_for_a_process_does_not_find_coords_arguments(coord_clust
 
 @pytest.mark.needs("pgrep")
 @pytest.mark.parametrize("command", ["render haproxy out --var service=web", "mirror pull /a ."])
-async def test_a_reload_command_does_not_find_coords_arguments(coord_cluster, tmp_path, command):
-    """`pkill -f NAME` as the reload command sent its signal to coord too."""
+async def test_pgrep_in_a_reload_command_does_not_match_coords_command_line(
+    coord_cluster, tmp_path, command
+):
+    """Otherwise `pkill -f NAME` as the reload command would signal coord too."""
     async with connect(coord_cluster.hosts) as client:
         await client.create("/a/file", b"", make_parents=True)
     options = ["--hosts", coord_cluster.hosts, "--once", "--reload", f"pgrep -f {uuid.uuid4()}"]
@@ -203,8 +205,7 @@ def test_invalid_checks(fields):
         Check(**fields)
 
 
-def test_options():
-    """The options build a Check, and options that would be ignored are errors."""
+def test_check_options_build_a_check_and_reject_options_without_effect():
     given = []
 
     @click.command()
@@ -228,7 +229,7 @@ def _parsed(*words):
 
 
 async def test_all_of_several_checks_must_pass():
-    """The reason names each one that fails."""
+    """The failure message names each check that fails."""
     words = ["--check-timeout", str(PATIENT_S), "--check-cmd", "true", "--check-cmd"]
     async with serving(b"") as endpoint:
         assert await probe(_parsed(*words, "true", "--check-tcp", endpoint)) is None
@@ -237,8 +238,8 @@ async def test_all_of_several_checks_must_pass():
 
 
 @pytest.mark.parametrize(("good", "failure"), [("200, 400-404", None), ("200", "status 401")])
-async def test_headers_and_statuses(good, failure):
-    """A header replaces the default of its name."""
+async def test_check_header_and_check_status_options(good, failure):
+    """A custom header replaces the default header of the same name."""
     requests = []
     async with serving(b"HTTP/1.1 401\r\n\r\n", requests) as endpoint:
         words = ["--check-http", f"http://{endpoint}/", "--check-timeout", str(PATIENT_S)]
@@ -266,7 +267,7 @@ def test_bad_http_options(words):
 
 
 async def test_a_new_check_starts_from_the_current_health():
-    """Also when a check is added or removed."""
+    """Removing the check makes the monitor healthy."""
     tolerated = []
     async with Monitor(None, on_tolerated=tolerated.append) as monitor:
         monitor.replace(Check(cmd="false", interval_s=PATIENT_S, timeout_s=PATIENT_S, fall=2))

@@ -1,4 +1,4 @@
-"""Schedules, the history's rules, and hosts that share a job."""
+"""Cron schedules, the run history, and hosts that share a job."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ EVERY_SECOND = Schedule.parse("* * * * * *")
         ("@hourly", "2030-10-27 01:30+02", ["10-27 02:00:00+02", "10-27 02:00:00+01"]),
     ],
 )
-def test_clock_changes(expression, start, expected):
+def test_schedules_across_daylight_saving_time_changes(expression, start, expected):
     """A fixed time runs once on the day of a clock change; a wildcard follows real time."""
     schedule = Schedule.parse(expression, "Europe/Paris")
     begin = datetime.fromisoformat(start).timestamp()
@@ -78,7 +78,9 @@ def test_invalid_schedules(expression, zone, message):
 
 
 def test_only_the_latest_run_starts_after_a_gap():
-    """Earlier runs are one missed entry, and a run beyond the delay is missed too."""
+    """Earlier runs share one "missed" entry. The latest is missed too if it exceeds the maximum
+    delay.
+    """
     history = History(last=60)
 
     assert history.plan(MINUTELY, 119, 30, is_blocked=False) == []
@@ -95,15 +97,14 @@ def test_only_the_latest_run_starts_after_a_gap():
     )
 
 
-def test_a_new_schedule_has_missed_nothing():
-    """Times before a change of schedule are not reported."""
+def test_times_before_a_schedule_change_are_not_reported_as_missed():
     history = History(last=60).adopt(MINUTELY, since=1_000)
 
     assert history.plan(MINUTELY, 1_020, 30, is_blocked=False) == [RunRecord(1_020, "running")]
 
 
 def test_history_is_bounded():
-    """Old entries go, except active runs; consecutive skips share an entry."""
+    """Old entries are dropped, except for active runs. Consecutive skips share an entry."""
     runs = [
         RunRecord(1, "running"),
         RunRecord(2, "failed"),
@@ -170,7 +171,7 @@ async def test_each_run_starts_once(coord_cluster, tmp_path):
     )
 
 
-async def test_a_clock_far_ahead_claims_nothing(coord_cluster):
+async def test_a_host_whose_clock_is_far_ahead_claims_no_run(coord_cluster):
     """Otherwise the host would take a future run and suppress all runs before it."""
     yearly = Schedule.parse("@yearly")
     async with _host(coord_cluster, "true", skew_s=400 * 86_400, schedule=yearly) as events:
@@ -181,8 +182,7 @@ async def test_a_clock_far_ahead_claims_nothing(coord_cluster):
 
 
 @pytest.mark.slow
-async def test_overlap_is_skipped_until_the_session_is_lost(coord_cluster):
-    """An active run blocks the next. Its host terminates it when the session ends, and says so."""
+async def test_an_active_run_blocks_the_next_and_is_stopped_when_the_session_expires(coord_cluster):
     async with _host(coord_cluster, "exec sleep 300") as events:
         await until(lambda: _named(events, "run_skipped"))
         assert len(_named(events, "run_started")) == 1
@@ -210,7 +210,7 @@ async def test_results_are_recorded(coord_cluster, script, options, status, code
 
 @pytest.mark.slow
 async def test_a_command_has_its_whole_grace_period_before_it_is_abandoned(coord_cluster, tmp_path):
-    """The wait for a run that does not stop begins with SIGKILL."""
+    """The stop timeout starts at SIGKILL, not at SIGTERM."""
     ready, yearly = tmp_path / "ready", Schedule.parse("@yearly")
     options = {"max_runtime_s": 2, "grace_s": 6, "stop_timeout_s": 5, "allow_overlap": True}
     script = f"trap '' TERM; touch {ready}; sleep 300"
@@ -227,7 +227,7 @@ async def test_a_command_has_its_whole_grace_period_before_it_is_abandoned(coord
 
 @pytest.mark.slow
 async def test_run_now_from_the_command_line(coord_cluster):
-    """It names the host, or says why no run has started."""
+    """The output names the host that started the run, or explains why no run started."""
 
     async def run_now(*options):
         command = ("-m", "coord", "cron", "--hosts", coord_cluster.hosts, "--run-now", "/job")
@@ -251,7 +251,7 @@ async def test_run_now_from_the_command_line(coord_cluster):
     assert "coord status" not in text
 
 
-async def test_an_abandoned_claim_blocks_nothing(coord_cluster):
+async def test_a_leftover_run_claim_of_the_same_session_is_deleted(coord_cluster):
     """A claim that was applied but not acknowledged would last as long as the session."""
     events = []
     async with connect(coord_cluster.hosts) as client:
@@ -267,7 +267,7 @@ async def test_an_abandoned_claim_blocks_nothing(coord_cluster):
 
 
 async def test_a_path_with_other_data_is_refused(coord_cluster):
-    """A mistyped path loses nothing."""
+    """A mistyped path must not destroy data."""
     async with connect(coord_cluster.hosts) as client:
         await client.create("/job", b"mine")
         settings = task.CronSettings(MINUTELY, "/job", ("true",), "h")
@@ -322,7 +322,7 @@ def test_runs_resume_after_a_jump_ahead_but_do_not_repeat_after_a_jump_back():
 
 @pytest.mark.slow
 async def test_a_host_resumes_a_job_whose_history_is_in_the_future(coord_cluster):
-    """The job used to wait for 60 days."""
+    """Otherwise the job would not run for 60 days after a clock jump."""
     now = int(time.time())
     gap = RunRecord(now - 5, "missed", until=now + 60 * 86_400, count=COUNT_MAX)
     history = History(EVERY_SECOND.expression, EVERY_SECOND.timezone).add([gap], 50)

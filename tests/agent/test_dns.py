@@ -83,8 +83,7 @@ def _data(section):
         ("ns.coord", "A", ["127.0.0.1"]),
     ],
 )
-def test_answers(name, kind, expected):
-    """Only available instances are answered, once each, under the name as it was asked."""
+def test_answers_list_each_available_instance_once_and_keep_the_querys_case(name, kind, expected):
     reply = _ask(name, kind)
 
     assert _data(reply.answer) == expected
@@ -112,15 +111,16 @@ def test_answers(name, kind, expected):
     ],
 )
 def test_negative_answers(name, kind, code):
-    """A name that exists, or has names below it, is NODATA. Both kinds carry the SOA."""
+    """A name that exists, or has names below it, gets NODATA instead of NXDOMAIN. Both include the
+    SOA.
+    """
     reply = _ask(name, kind)
 
     assert (dns.rcode.to_text(reply.rcode()), reply.answer) == (code, [])
     assert _data(reply.authority) == ["ns.coord. hostmaster.coord. 1 3600 600 86400 5"]
 
 
-def test_retained_instances_are_served():
-    """Under the service, under their tag, and as SRV targets."""
+def test_retained_instances_are_served_by_service_tag_and_srv_target_name():
     state = ServiceState("gone", retained={"": (LOST,), "x": (LOST,)})
     zone = Zone(ORIGIN, {"gone": state}, ttl_s=5)
 
@@ -136,8 +136,7 @@ def test_srv_targets_have_glue_and_are_not_compressed():
     assert _data(dns.message.from_wire(wire).additional) == ["10.0.0.1", "fd00::1"]
 
 
-def test_errors():
-    """Queries that this server cannot answer get the code that says why."""
+def test_unanswerable_queries_get_the_matching_rcode():
     update = dns.message.from_wire(_send(dns.update.UpdateMessage("coord").to_wire()))
 
     assert _ask("example.com").rcode() == dns.rcode.REFUSED
@@ -163,16 +162,16 @@ def test_truncation(payload, limit):
 
 @pytest.mark.parametrize("payload", [512, 1232, 8192])
 def test_an_incomplete_srv_reply_is_always_the_same(payload):
-    """HAProxy would take changing records for a changing service. 8,192 bytes lack only glue."""
+    """HAProxy would treat varying records as a change of the service. At 8,192 bytes, only glue
+    records are omitted.
+    """
     query = dns.message.make_query("big.service.coord", "SRV", payload=payload).to_wire()
 
     assert len({_send(query) for _ in range(3)}) == 1
 
 
 @pytest.mark.parametrize("payload", [None, 1232])
-def test_rejected_queries_keep_their_opt_record(payload):
-    """And get none if they had none."""
-
+def test_an_error_reply_has_an_opt_record_only_if_the_query_had_one(payload):
     def query():
         return dns.message.make_query("coord", "A", payload=payload)
 
@@ -215,8 +214,7 @@ def test_invalid_settings(bad):
 
 
 @pytest.mark.needs("dig")
-async def test_dig_follows_the_service_through_an_outage(coord_cluster):
-    """Answers follow health, survive the loss of every server, and the port is freed at the end."""
+async def test_dig_gets_the_healthy_instances_even_during_a_cluster_outage(coord_cluster):
     port, events = free_port(), []
     settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",))
 
@@ -269,8 +267,8 @@ async def _addresses(port, name="web.service.coord"):
     return _data(reply.answer)
 
 
-async def test_a_restart_forgets_nothing(coord_cluster, tmp_path):
-    """Neither during an outage, nor when the instances' sessions ended meanwhile."""
+async def test_instances_are_still_served_after_a_restart_of_the_dns_task(coord_cluster, tmp_path):
+    """This holds during an outage, and after it although the instances' sessions have ended."""
     port, file = free_port(), tmp_path / "state"
     settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",), state_file=file)
     file.write_text('{"revision": 1, "addresses": [], "services": 5}')
@@ -291,8 +289,7 @@ async def test_a_restart_forgets_nothing(coord_cluster, tmp_path):
         assert (metrics["instances_retained"], metrics["dns_replies_total"]) == (1, 2)
 
 
-async def test_a_reload_keeps_the_working_listener(coord_cluster):
-    """Even if a new address is taken."""
+async def test_a_reload_keeps_the_working_listener_if_a_new_address_is_in_use(coord_cluster):
     port = free_port()
     settings = task.DnsSettings(listen=(f"127.0.0.1:{port}",))
     async with (
@@ -313,7 +310,7 @@ async def test_a_reload_keeps_the_working_listener(coord_cluster):
 @pytest.mark.integration
 @pytest.mark.needs("haproxy")
 async def test_haproxy_gets_every_backend_with_its_weight(coord_cluster, tmp_path):
-    """With many instances, shared addresses, a repeated endpoint and a host name."""
+    """The service has many instances, shared addresses, a repeated endpoint and a host name."""
     port, stats = free_port(), free_port()
     fleet = [(f"127.0.1.{n % 30 + 1}", 1000 + n, n + 1) for n in range(40)]
     fleet += [fleet[3], ("127.0.2.1", 1, 256), ("localhost", 2, 3), ("localhost", 3, 3)]
@@ -359,7 +356,9 @@ async def test_haproxy_gets_every_backend_with_its_weight(coord_cluster, tmp_pat
 
 
 def test_a_reply_is_not_tied_to_the_interface_of_its_query():
-    """A local client that asked an address of eth0 got no reply, because it left by eth0."""
+    """Otherwise a local client that queries an address of eth0 would get no reply, because the
+    reply would leave through eth0.
+    """
     interface, anywhere = b"\x02\0\0\0", bytes(4)
     v4 = socket.inet_aton("192.0.2.1") * 2
     v6, link_local = (socket.inet_pton(socket.AF_INET6, each) for each in ("fd00::1", "fe80::1"))
@@ -373,7 +372,9 @@ def test_a_reply_is_not_tied_to_the_interface_of_its_query():
 
 
 async def test_idle_connections_do_not_lock_clients_out(monkeypatch):
-    """At the limit the least recently used connection closes, and so does one that stalls."""
+    """At the connection limit, the least recently used connection is closed. A stalled one times
+    out.
+    """
     monkeypatch.setattr(listener, "TCP_CONNECTIONS_MAX", 1)
     port, query = free_port(), dns.message.make_query("web.service.coord", "A")
     async with listener.listening("127.0.0.1", port, lambda wire, _: _send(wire)):

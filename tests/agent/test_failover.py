@@ -108,7 +108,7 @@ async def _start(hosts, **options):
     return hosts
 
 
-async def test_a_host_says_that_it_campaigns_again(hosts, monkeypatch):
+async def test_a_host_logs_that_it_campaigns_again_after_a_problem_clears(hosts, monkeypatch):
     """Its log would otherwise end with "not campaigning"."""
     problems = ["the device is down"]
 
@@ -144,8 +144,9 @@ async def test_clean_moves_need_no_fencing(hosts):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("assume_stopped", [False, True])
-async def test_failed_stop_blocks_until_it_succeeds(hosts, assume_stopped):
-    """The old leader keeps trying."""
+async def test_a_failed_stop_blocks_the_successor_until_a_later_stop_succeeds(
+    hosts, assume_stopped
+):
     a, b = await _start(hosts, assume_stopped=assume_stopped)
     a.file("stop").write_text("1")
     await handover.request(a.client, "/db")
@@ -175,8 +176,10 @@ async def test_lost_leader_is_fenced(hosts, coord_cluster):
 
 
 @pytest.mark.slow
-async def test_lost_leader_is_awaited_without_fencing(hosts, coord_cluster):
-    """When it is back, it stops the resource and says so."""
+async def test_without_a_fence_command_the_successor_waits_for_the_lost_leader(
+    hosts, coord_cluster
+):
+    """When the old leader reconnects, it stops the resource and confirms the stop."""
     a, b = await _start(hosts)
     coord_cluster.partition(a.client)
     coord_cluster.expire(a.client)
@@ -191,8 +194,9 @@ async def test_lost_leader_is_awaited_without_fencing(hosts, coord_cluster):
     ("parameters", "message"),
     [((), "needs --ocf-param state="), (("stat=1",), "no 'stat'"), (None, "not configured")],
 )
-async def test_misconfiguration_ends_the_task(hosts, parameters, message):
-    """It does not block the other hosts."""
+async def test_misconfiguration_ends_the_task_and_does_not_block_other_hosts(
+    hosts, parameters, message
+):
     a, b = hosts
     a.file("start").write_text("6")
     with pytest.raises(ConfigError, match=message):
@@ -202,8 +206,10 @@ async def test_misconfiguration_ends_the_task(hosts, parameters, message):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("code", "probe"), [("5", "5"), ("6", "7"), ("4", "7")])
-async def test_a_host_that_cannot_start_or_stop_blocks_nobody(hosts, code, probe):
-    """Agents check their programs and parameters before every action but the probe."""
+async def test_a_host_that_can_neither_start_nor_stop_does_not_block_other_hosts(
+    hosts, code, probe
+):
+    """OCF agents check their programs and parameters before every action except the probe."""
     a, b = hosts
     for action, result in (("start", code), ("stop", code), ("monitor", probe)):
         a.file(action).write_text(result)
@@ -214,7 +220,7 @@ async def test_a_host_that_cannot_start_or_stop_blocks_nobody(hosts, code, probe
 
 
 @pytest.mark.slow
-async def test_a_half_started_resource_that_cannot_stop_still_blocks(hosts):
+async def test_a_half_started_resource_that_cannot_be_stopped_blocks_other_hosts(hosts):
     """The probe after the failed stop finds it running."""
     a, b = hosts
     agent = a.directory / "agent"
@@ -245,8 +251,7 @@ async def test_reload_keeps_the_resource_running(hosts):
 
 
 @pytest.mark.slow
-async def test_command_follows_health(hosts):
-    """The command of an unhealthy leader is gone before its successor's starts."""
+async def test_an_unhealthy_leader_stops_its_command_before_the_successor_starts(hosts):
     for host in hosts:
         script = f"cd {host.directory}; mkdir on || touch twice; trap 'rmdir on; exit' TERM; "
         check = Check(cmd=f"! test -e {host.file('sick')}", interval_s=0.02)
@@ -268,8 +273,8 @@ async def test_a_command_that_exits_with_0_runs_again(hosts):
     await until(lambda: runs.stat().st_size >= 2)
 
 
-async def test_watchdog_stops_at_the_deadline_unless_dismissed(tmp_path):
-    """The deadline passes when coord is frozen."""
+async def test_watchdog_runs_the_stop_command_at_the_deadline_unless_dismissed(tmp_path):
+    """In production, the deadline passes if coord is frozen."""
     dismissed = Watchdog(["touch", str(tmp_path / "dismissed")], os.environ, 60)
     expired = Watchdog(["touch", str(tmp_path / "expired")], os.environ, 60)
     dismissed.renew(now() + 600)
@@ -289,7 +294,6 @@ async def _elect(cluster, *arguments):
 @pytest.mark.integration
 @pytest.mark.needs("resource-agents")
 async def test_resource_stops_when_coord_is_killed(coord_cluster, tmp_path):
-    """With Debian's Dummy agent."""
     assert find_agent("ocf:heartbeat:Dummy") == find_agent("Dummy")
     state = tmp_path / "state"
     process = await _elect(coord_cluster, "--ocf", "Dummy", "--ocf-param", f"state={state}")
@@ -301,8 +305,9 @@ async def test_resource_stops_when_coord_is_killed(coord_cluster, tmp_path):
 
 
 @pytest.mark.integration
-async def test_elect_command_steps_down(coord_cluster, tmp_path):
-    """A handover moves COMMAND; without --again, a failing check then ends coord with 75."""
+async def test_coord_elect_exits_with_75_after_a_handover_or_a_failed_check(
+    coord_cluster, tmp_path
+):
     first, second, sick = tmp_path / "first", tmp_path / "second", tmp_path / "sick"
     command = ("--", "sh", "-c", 'touch "$0"; exec sleep 300')
     check = ("--check-cmd", f"! test -e {sick}", "--interval", "20ms")
@@ -330,8 +335,7 @@ async def test_elect_command_steps_down(coord_cluster, tmp_path):
         ("--fence-cmd true true", "--fence-cmd needs --ocf"),
     ],
 )
-def test_usage_errors(arguments, message):
-    """They are found without a connection."""
+def test_usage_errors_are_reported_without_connecting(arguments, message):
     result = CliRunner().invoke(root, ["elect", "/db", *arguments.split()], obj=pytest.fail)
 
     assert result.exit_code == 2

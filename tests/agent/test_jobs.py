@@ -23,7 +23,7 @@ async def _line(path):
 
 @pytest.mark.slow
 async def test_jobs_end_independently(tmp_path):
-    """A job that ends takes its own daemons with it and leaves the other jobs alone."""
+    """When a job ends, its daemons are killed, and the other jobs keep running."""
     script = 'trap \'echo TERM >"$1.term"; exit\' TERM; echo $$ >"$1"; sleep 300 & wait'
     other = asyncio.create_task(_run(script, tmp_path / "other"))
     other_pid = await _line(tmp_path / "other")

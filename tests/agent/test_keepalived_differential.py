@@ -1,7 +1,8 @@
-"""Typical pairs go through the same faults under keepalived and, translated, under the agent.
+"""Host pairs go through the same faults under keepalived and under the coord agent.
 
-Each pair runs twice at the same time, in two networks. After each step, both must have the
-addresses on the same hosts, and each host's last notify script must have set the same role.
+Each pair runs twice at the same time, in two networks: once with keepalived, and once with the
+agent and the translated configuration. After each step, both must have the addresses on the same
+hosts, and each host's last notify script must have set the same role.
 """
 
 from __future__ import annotations
@@ -186,7 +187,7 @@ class Pair:
                 "link set cloud address 02:00:00:00:01:00 up",
                 "link set tunnel address 02:00:00:00:02:00 arp off up",
             )
-            # Its own host name and state, and a /sys that shows its own devices.
+            # Give the host a separate host name, state directory and /sys.
             setup = f'hostname {name} && mount -t sysfs sysfs /sys && exec "$@"'
             host.prefix += ["unshare", "--uts", "--mount", "sh", "-c", setup, "sh"]
             host.prefix += ["env", f"STATE_DIRECTORY={work_dir}"]
@@ -248,7 +249,7 @@ class TranslatedPair(Pair):
 
 
 async def _take_step(pair, action, name, expected, *, is_quiet):
-    """If no address should move, watch until one would have."""
+    """Apply one step. If no address should move, keep checking for as long as a failover takes."""
 
     def describe():
         return f"{pair.name} after {action} {name}: {pair.observe()}, not {expected}"
@@ -283,8 +284,8 @@ async def _compare(pairs, steps):
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 @pytest.mark.timeout(600)
-async def test_the_agent_does_what_keepalived_does(tmp_path_factory):
-    """The steps name the masters, so that the two cannot agree by doing nothing."""
+async def test_the_agent_fails_over_like_keepalived(tmp_path_factory):
+    """Each step lists the expected masters, so that the two cannot agree by doing nothing."""
     if not can_create_namespaces():
         pytest.skip("needs root: creates network namespaces")
     with contextlib.ExitStack() as stack:

@@ -180,7 +180,9 @@ async def test_no_request_is_lost_through_a_reload_and_an_outage(tmp_path):
 @pytest.mark.integration
 @pytest.mark.needs("ip", "keepalived")
 async def test_a_director_holds_the_address_from_the_reload_until_keepalived_stops(tmp_path):
-    """The agent starts beside VRRP, and must neither demote the master nor pause between tries."""
+    """The agent starts while VRRP is still running on the LVS director. It must neither demote the
+    master nor back off between attempts to add the address.
+    """
     if not can_create_namespaces():
         pytest.skip("needs root: creates network namespaces")
     with contextlib.ExitStack() as stack:

@@ -52,8 +52,8 @@ def test_macos_tracks_no_descendants(child, monkeypatch):
     assert not descendants.has_child()
 
 
-async def test_macos_has_no_virtual_address(monkeypatch):
-    """The error names the platform instead of a missing attribute."""
+async def test_virtual_ips_are_rejected_on_macos(monkeypatch):
+    """The error says that Linux is required, instead of being an AttributeError."""
     monkeypatch.setattr("sys.platform", "darwin")
     with pytest.raises(ConfigError, match="need Linux"):
         await task.run(None, None, None)

@@ -60,7 +60,9 @@ def shows(view, status, failure=""):
 
 @pytest.mark.slow
 async def test_health_is_published(client, view, tmp_path):
-    """Failures during startup are cleared; later ones stay, even if they are tolerated."""
+    """A failure message from startup is cleared once the check passes. Later messages stay in the
+    record, even if the instance is healthy.
+    """
     code = tmp_path / "code"
     code.symlink_to("1")
 
@@ -93,8 +95,7 @@ async def test_command_exit_ends_the_registration(client, view, command, code):
     assert (await view.wait_for()).instances == ()
 
 
-async def test_refusal_is_an_error(client):
-    """A path that can never hold the service is reported instead of retried."""
+async def test_a_service_path_with_other_data_raises_instead_of_retrying(client):
     await client.create("/services/web", b"something else", make_parents=True)
     async with running(client) as (task, _):
         with pytest.raises(errors.ForeignPathError):
@@ -103,7 +104,9 @@ async def test_refusal_is_an_error(client):
 
 @pytest.mark.integration
 async def test_sigterm_drains_before_it_stops_the_command(coord_cluster, view, tmp_path):
-    """The command starts during an outage and outlives SIGTERM; a second signal ends the wait."""
+    """The command starts during an outage and keeps running during the drain. A second SIGTERM ends
+    the drain early.
+    """
     pid = tmp_path / "pid"
     coord_cluster.kill_all()
     async with await asyncio.start_server(lambda _, out: out.close(), "127.0.0.1", 0) as server:
@@ -161,14 +164,14 @@ def test_services_command(coord_cluster):
 @pytest.mark.integration
 @pytest.mark.parametrize(("check", "warnings"), [(None, 1), (Check(cmd="true"), 0)])
 async def test_a_command_without_a_check_gets_a_warning(client, check, warnings):
-    """It would get requests before it listens."""
+    """Without a check, the command would get requests before it listens."""
     async with running(client, command=("true",), check=check) as (task, events):
         await task
     assert sum("add --check-tcp" in each.message for each in events) == warnings
 
 
 async def test_a_reload_keeps_the_instance_available(client, view):
-    """Its labels and its check change in place. Another endpoint or command needs a restart."""
+    """Labels and the check change in place. A different endpoint or command needs a restart."""
     report, check = Report(lambda _: None), Check(cmd="true", timeout_s=60, rise=1)
     old = register.RegisterSettings(instance=INSTANCE, check=check, drain_s=0)
     labelled = replace(INSTANCE, tags=("x",), weight=2, backup=True, meta={"zone": "a"})
@@ -188,7 +191,9 @@ async def test_a_reload_keeps_the_instance_available(client, view):
 
 @pytest.mark.slow
 def test_one_command_drains_a_server_that_has_several_ids(coord_cluster):
-    """Each director of a migrated pair registers it, and draining its address was refused."""
+    """After a migration from keepalived, each director registers the same server under
+    its own id.
+    """
 
     def services(line):
         return CliRunner().invoke(services_group, f"{line} --hosts {coord_cluster.hosts}")
@@ -219,8 +224,8 @@ def test_one_command_drains_a_server_that_has_several_ids(coord_cluster):
         assert drained() == {}
 
 
-def test_a_lost_instance_can_be_drained(coord_cluster):
-    """Only with --force, because an unknown id is usually a mistake."""
+def test_draining_an_unknown_instance_id_requires_force(coord_cluster):
+    """An unknown id is usually a typo."""
     words = ["drain", "web", "gone", "--hosts", coord_cluster.hosts]
     with sync.connect(coord_cluster.hosts) as client, client.service("web", address="a", port=1):
         assert CliRunner().invoke(services_group, words).exit_code

@@ -1,4 +1,8 @@
-"""The commands for changes of role, which ``vip`` and ``elect`` share, through many faults."""
+"""The --on-gain, --on-loss and --on-standby commands of ``vip`` and ``elect``, under faults.
+
+An --on-gain command is "late" if it finishes after its host has lost the leadership. That host then
+creates the znode ``late``, which makes the current leader run --on-gain again.
+"""
 
 from __future__ import annotations
 
@@ -194,7 +198,7 @@ async def test_the_last_command_matches_the_role_after_any_sequence(pair, seed, 
     await pair.settle()
 
 
-async def test_only_on_standby_runs_on_a_host_that_never_led(pair):
+async def test_a_host_that_never_led_runs_only_the_on_standby_command(pair):
     """A former primary must be demoted if it starts as a standby, and only then."""
     a, b = await pair.start("gain", "loss", "standby")
     await pair.settle()
@@ -205,8 +209,10 @@ async def test_only_on_standby_runs_on_a_host_that_never_led(pair):
 
 
 @pytest.mark.slow
-async def test_a_start_needs_no_cluster(pair):
-    """The host may have been the primary before it crashed, and another may be now."""
+async def test_on_standby_runs_at_startup_even_if_the_cluster_is_down(pair):
+    """The host may have been the primary before it crashed, and another host may be the primary
+    now.
+    """
     async with connect(pair.cluster.hosts) as client:
         pair.cluster.kill_all()
         command = CommandSettings(on_standby="echo no database; exit 3")
@@ -226,8 +232,10 @@ async def test_a_start_needs_no_cluster(pair):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_replaced", [False, True])
-async def test_a_leader_that_kept_its_role_claims_it_again_only_after_another(pair, is_replaced):
-    """The other host's claim, for example to a floating address, would otherwise stand."""
+async def test_a_reconnected_leader_reruns_on_gain_only_if_another_host_led_meanwhile(
+    pair, is_replaced
+):
+    """Otherwise a shared resource, such as a floating address, would stay with the other host."""
     a, b = await pair.start()
     await pair.settle()
     if not is_replaced:
@@ -244,13 +252,15 @@ async def test_a_leader_that_kept_its_role_claims_it_again_only_after_another(pa
 
 
 async def is_late_deleted(client):
-    """Whether the leader has taken the request to run its gain again."""
+    """Whether the leader has deleted ``late``, the request to run --on-gain again."""
     return not await client.exists("/db/late")
 
 
 @pytest.mark.slow
-async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
-    """Until the host is elected again, its own gain would make it a second primary."""
+async def test_a_former_leader_ignores_the_late_znode_until_it_is_elected_again(pair):
+    """The host kept its role during a partition. Running --on-gain before it is elected again would
+    make it a second primary.
+    """
     a, b = await pair.start("gain")
     await until(lambda: a.ran)
     b.file("gain").touch()
@@ -278,8 +288,10 @@ async def test_a_host_that_kept_its_role_leaves_a_late_gain_to_the_leader(pair):
     assert a.ran == ["gain", "gain"]
 
 
-async def test_a_late_gain_is_not_lost_with_the_reply_to_its_deletion(pair, monkeypatch):
-    """The znode is gone, so nothing would ask for the command again."""
+async def test_on_gain_reruns_even_if_the_reply_to_deleting_the_late_znode_is_lost(
+    pair, monkeypatch
+):
+    """The znode is gone, so nothing else would trigger the command."""
     a, b = await pair.start("gain")
     await until(lambda: a.ran)
     delete = a.client.delete
@@ -297,7 +309,7 @@ async def test_a_late_gain_is_not_lost_with_the_reply_to_its_deletion(pair, monk
 
 
 @pytest.mark.slow
-async def test_a_late_gain_during_an_outage_is_followed_by_the_leaders(pair):
+async def test_the_leader_reruns_on_gain_if_the_late_znode_appeared_during_an_outage(pair):
     """The leader is elected again with a newer token, but that alone runs no command."""
     a, b = await pair.start("gain")
     await until(lambda: a.ran)
@@ -312,8 +324,9 @@ async def test_a_late_gain_during_an_outage_is_followed_by_the_leaders(pair):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.slow)])
-async def test_a_slow_gain_of_the_former_leader_is_followed_by_the_leaders(pair, is_cut_off):
-    """It ends after the successor's."""
+async def test_the_leader_reruns_on_gain_if_the_former_leaders_command_finishes_later(
+    pair, is_cut_off
+):
     a, b = pair.hosts
     a.file("gain").touch()
     await pair.start("gain")
@@ -332,8 +345,8 @@ async def test_a_slow_gain_of_the_former_leader_is_followed_by_the_leaders(pair,
 
 
 @pytest.mark.slow
-async def test_a_gain_that_waited_is_skipped_if_the_role_is_gone(pair):
-    """It would promote a second primary."""
+async def test_a_queued_on_gain_is_skipped_if_the_host_is_no_longer_the_leader(pair):
+    """Running it would promote a second primary."""
     a, b = pair.hosts
     a.file("loss").touch()
     await pair.start("gain", "loss")
@@ -350,7 +363,9 @@ async def test_a_gain_that_waited_is_skipped_if_the_role_is_gone(pair):
 @pytest.mark.slow
 @pytest.mark.parametrize("has_led", [False, True])
 async def test_a_host_does_not_campaign_while_it_is_being_demoted(pair, has_led):
-    """It took the role back, and its own slow demotion then discarded the clients' writes."""
+    """Otherwise the host could become the leader, and its slow demotion would then discard the
+    clients' writes.
+    """
     a, b = pair.hosts
     demoted, other = (a, b) if has_led else (b, a)
     demoted.file("standby").touch()
@@ -368,7 +383,7 @@ async def test_a_host_does_not_campaign_while_it_is_being_demoted(pair, has_led)
     await pair.settle()
 
 
-async def test_an_unfit_host_starts_as_a_standby(pair):
+async def test_the_on_standby_command_runs_if_the_check_fails_at_startup(pair):
     """The command may be what makes its check pass."""
     a, _ = pair.hosts
     await a.start(check=Check(cmd=f"grep -q standby {pair.log}", interval_s=0.02))
@@ -386,7 +401,9 @@ async def test_a_host_that_stops_before_it_has_a_role_is_demoted(pair):
 
 @pytest.mark.slow
 async def test_a_host_that_starts_and_cannot_take_over_is_demoted(pair, monkeypatch):
-    """It won each election at once, and so never saw the other host, which kept its role."""
+    """The host wins each election at once, so it never sees another leader. But fencing fails, and
+    the other host keeps its role.
+    """
     monkeypatch.setattr(predecessor, "CONFIRM_S", 0)
     a, b = pair.hosts
     await a.start()
@@ -399,7 +416,9 @@ async def test_a_host_that_starts_and_cannot_take_over_is_demoted(pair, monkeypa
 
 
 async def test_a_check_must_pass_again_after_a_demotion(pair):
-    """The command stopped the service, and the host was elected before its check noticed."""
+    """--on-standby may stop the service, and the host must not be elected before its check detects
+    that.
+    """
     a, b = pair.hosts
     await a.start(check=Check(cmd=f"! grep -q 'a standby' {pair.log}", interval_s=60, rise=1))
     await until(lambda: a.ran)
@@ -415,7 +434,7 @@ def _settings(directory, keys):
     return load(directory / "agent.toml", {}).tasks[0].task.settings
 
 
-def test_the_table_has_the_keys_of_a_virtual_ip(tmp_path):
+def test_the_elect_table_accepts_the_same_keys_as_the_vip_table(tmp_path):
     """The default identity is the same too."""
     keys = "on_gain = 'true'\non_outage = 'keep'\nfailover_time = '3s'\npriority = 7"
     election = Election(path="/db", identity=socket.gethostname(), priority=7, session_timeout_s=1)
@@ -435,6 +454,5 @@ def test_the_table_has_the_keys_of_a_virtual_ip(tmp_path):
     ],
 )
 def test_keys_that_would_be_ignored_are_refused(tmp_path, keys, message):
-    """Each kind of election has keys of its own."""
     with pytest.raises(ConfigError, match=message):
         _settings(tmp_path, keys)

@@ -13,7 +13,7 @@ from tests.support.polling import until, wait_until
 
 
 async def test_a_command_that_is_cancelled_as_it_starts_leaves_no_children(tmp_path, monkeypatch):
-    """Only the shell was killed, so a reload command ran on with no time limit."""
+    """If only the shell were killed, a reload command would keep running with no time limit."""
     record, start = tmp_path / "pid", subprocess.Popen
 
     def start_and_cancel(*arguments, **options):

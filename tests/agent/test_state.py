@@ -9,7 +9,7 @@ from coord.agent.state import write_in_thread
 
 
 async def test_repeated_cancellation_waits_for_the_write():
-    """Stopping the DNS task cancels its writer twice, which abandoned the last save."""
+    """Stopping the DNS task cancels its writer twice, which must not abandon the last save."""
     may_finish, written = threading.Event(), []
     writer = asyncio.create_task(write_in_thread(lambda: written.append(may_finish.wait(60))))
     try:

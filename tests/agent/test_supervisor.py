@@ -84,8 +84,10 @@ async def test_only_changed_tasks_restart(tasks, events):
     assert [(each.name, each.message) for each in events[2:]] == [("down", "old"), ("up", "new")]
 
 
-async def test_a_task_waits_only_for_what_it_claims(tasks):
-    """A slow stop delays neither other tasks nor later reloads, and outlasts those reloads."""
+async def test_a_new_task_waits_only_for_a_stopping_task_that_claims_the_same_resource(tasks):
+    """A slow stop delays neither other tasks nor later reloads, and is still tracked after those
+    reloads.
+    """
     may_stop = asyncio.Event()
     tasks.apply(CLIENT, [_task("slow", _linger, may_stop, ["port 53"])])
     await until(lambda: _states(tasks) == ["running"])
@@ -99,8 +101,7 @@ async def test_a_task_waits_only_for_what_it_claims(tasks):
     await until(lambda: _states(tasks) == ["running", "running"])
 
 
-async def test_a_timeout_within_a_task_is_no_stop(tasks):
-    """The status showed a healthy task as stopping while one of its timeouts was expiring."""
+async def test_a_task_is_not_reported_as_stopping_while_an_internal_timeout_expires(tasks):
     states = []
 
     async def time_out(*_):
@@ -116,8 +117,8 @@ async def test_a_timeout_within_a_task_is_no_stop(tasks):
     assert states == ["running"]
 
 
-async def test_a_task_takes_settings_in_place(tasks, events):
-    """It keeps what it knows. It is restarted if it declines or fails to take them."""
+async def test_a_task_applies_new_settings_without_a_restart(tasks, events):
+    """The task keeps its state. It is restarted only if its reload hook declines or raises."""
     for number, updated, seen in (1, 0, [1]), (2, 1, [1, 2]), (3, 0, [3]), (13, 0, [13]):
         assert tasks.apply(CLIENT, [_task("count", _adapt, number)])["updated"] == updated
         await until(lambda: _states(tasks) == ["counting"])
@@ -127,8 +128,12 @@ async def test_a_task_takes_settings_in_place(tasks, events):
 
 
 @pytest.mark.parametrize(("first", "second", "restarted"), [("ay", "bx", 2), ("axy", "b", 0)])
-async def test_tasks_restart_only_to_swap_claims(tasks, first, second, restarted):
-    """Two groups of virtual IPs that swapped addresses kept their old ones for ever."""
+async def test_tasks_with_changed_claims_restart_only_if_they_swap_resources(
+    tasks, first, second, restarted
+):
+    """Without a restart, two groups of virtual IPs that swap addresses would keep their old ones
+    forever.
+    """
     tasks.apply(CLIENT, [_task("a", _adapt, 2, "ax"), _task("b", _adapt, 2, "by")])
     await until(lambda: _states(tasks) == ["counting"] * 2)
 
@@ -137,8 +142,9 @@ async def test_tasks_restart_only_to_swap_claims(tasks, first, second, restarted
     await until(lambda: _states(tasks) == ["counting"] * 2)
 
 
-async def test_a_failing_task_is_restarted_alone(tasks, events, monkeypatch):
-    """The delay doubles, and the other task never notices."""
+async def test_a_failing_task_is_restarted_with_backoff_and_others_keep_running(
+    tasks, events, monkeypatch
+):
     monkeypatch.setattr(supervisor, "RESTART_S", 0.001)
     tasks.apply(CLIENT, [_task("good"), _task("bad", _crash)])
     await until(lambda: len(events) >= 4)

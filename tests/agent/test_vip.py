@@ -37,7 +37,6 @@ from tests.support.polling import until
     ],
 )
 def test_unusable_address_is_rejected(text):
-    """The error comes before anything is changed."""
     with pytest.raises(ConfigError, match="invalid address"):
         parse_address(text)
 
@@ -50,8 +49,8 @@ def test_a_missing_device_is_not_reported_as_a_missing_address():
     assert "and then the device" in result.stderr
 
 
-def test_lifetime_ends_before_the_leadership():
-    """The kernel takes whole seconds and removes an address late."""
+def test_the_address_lifetime_ends_before_the_leadership_does():
+    """The kernel accepts only whole seconds, and removes an expired address with a delay."""
     for tenths in range(400):
         lifetime_s = lifetime_for(tenths / 10)
         assert lifetime_s <= LIFETIME_MAX_S
@@ -59,8 +58,8 @@ def test_lifetime_ends_before_the_leadership():
     assert [lifetime_for(each) for each in (2.9, 3, 6.7, 9.99)] == [0, 1, 4, 7]
 
 
-def test_only_keep_gives_a_lifetime_without_the_leadership():
-    """While the cluster works, it changes nothing about the removal of a killed host's address."""
+def test_the_address_is_renewed_past_the_lease_only_with_on_outage_keep():
+    """While the cluster is up, "keep" does not delay the removal of a killed host's address."""
     release = VipSettings(bindings=(), election=Election(path="/vip", identity="a"))
     keep = replace(release, keeps=True)
     quick = replace(release, election=replace(release.election, session_timeout_s=1))
@@ -72,8 +71,8 @@ def test_only_keep_gives_a_lifetime_without_the_leadership():
         assert release.lifetime_s(tenths / 10 + 0.01) == lifetime_for(tenths / 10 + 0.01)
 
 
-def test_only_announcements_are_taken_for_a_successor():
-    """An ordinary request or reply, which a proxy can send too, is not one."""
+def test_only_gratuitous_arp_and_unsolicited_advertisements_indicate_a_new_holder():
+    """An ordinary request or reply does not count, because a proxy can send one too."""
     mac, v4, v6 = bytes(range(6)), ip_address("192.0.2.10"), ip_address("2001:db8::10")
     request, reply = announce.arp_packets(v4, mac)
     unsolicited = announce.advertisement(v6, mac, is_router=False)
@@ -139,7 +138,9 @@ async def _moves(old, new):
 
 @namespaces
 async def test_address_is_gone_before_the_successor_is_elected(network, tmp_path):
-    """The leaders are killed, frozen and cut off at once, to wait for only one session timeout."""
+    """One leader is killed, one frozen and one partitioned. They fail at the same time, so that the
+    test waits for only one session timeout.
+    """
     first, second, third = network.hosts
     fence = ("--fence-cmd", f'echo "$COORD_FENCE_IDENTITY" >>{tmp_path}/fenced')
     killed, frozen, _ = pairs = await asyncio.gather(
@@ -197,7 +198,7 @@ async def test_planned_moves_update_neighbours_without_fencing(network, tmp_path
 
 @namespaces
 async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_path):
-    """A watchdog removes it for a process that is killed or frozen."""
+    """A watchdog removes the address if the process is killed or frozen."""
     first, second, third = network.hosts
     quick = ("--failover-time", "5s")
     killed, frozen, _ = pairs = await asyncio.gather(
@@ -217,8 +218,12 @@ async def test_short_failover_time_keeps_the_address_on_one_host(network, tmp_pa
 
 
 @namespaces
-async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
-    """Without the cluster, the holder learns of one by ARP or by a neighbour advertisement."""
+async def test_an_address_kept_in_an_outage_is_removed_when_a_successor_announces_it(
+    network, tmp_path
+):
+    """Without the cluster, the holder detects the successor by ARP or by a neighbour
+    advertisement.
+    """
     hosts, options = network.hosts[:2], ("--on-outage", "keep", "--failover-time", "5s")
     constants = {"coord.agent.failover.predecessor.RETURN_S": 4}
     pairs = await asyncio.gather(
@@ -228,7 +233,7 @@ async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
     for host in hosts:
         network.route_to_server(host, exists=False)
     for holder, _ in pairs:
-        await holder.wait("keeping")  # Spares most of the listings, each of which is a process.
+        await holder.wait("keeping")  # Avoids most polls below, each of which starts a process.
         while await _has_holder(network, holder.address):
             pass
     network.route_to_server(hosts[1], exists=True)
@@ -251,7 +256,7 @@ async def test_kept_address_stays_until_there_is_a_successor(network, tmp_path):
 
 @namespaces
 async def test_kept_address_is_restored_in_an_outage_unless_it_has_expired(network, tmp_path):
-    """One that expired while the process was frozen may be on another host by now."""
+    """An address that expired while the process was frozen may be on another host by now."""
     host, role = network.hosts[0], tmp_path / "role"
     commands = ("--on-gain", f"echo gain >>{role}", "--on-standby", f"echo standby >>{role}")
     options = ("--on-outage", "keep", "--failover-time", "5s", *commands)
@@ -282,7 +287,7 @@ async def _has_holder(network, address):
 
 
 @namespaces
-async def test_reload_changes_a_group_in_place(network, tmp_path):
+async def test_reload_changes_an_address_group_in_place(network, tmp_path):
     """The first address stays through every reload, also one that names a missing device."""
     host, file, log = network.hosts[0], tmp_path / "agent.toml", tmp_path / "log"
 
@@ -317,7 +322,9 @@ async def test_reload_changes_a_group_in_place(network, tmp_path):
 
 
 @namespaces
-async def test_a_reload_warns_of_another_election_and_joins_it(network, tmp_path):
+async def test_a_reload_that_changes_the_election_path_warns_and_joins_the_new_election(
+    network, tmp_path
+):
     host, file, log = network.hosts[0], tmp_path / "agent.toml", tmp_path / "log"
     file.write_text("[[vip]]\ndevice = 'eth0'\naddress = '192.0.2.63/24'")
     with log.open("w") as stream:
@@ -335,7 +342,7 @@ async def test_a_reload_warns_of_another_election_and_joins_it(network, tmp_path
 
 @namespaces
 async def test_the_status_shows_another_hosts_announcement(network, tmp_path, monkeypatch):
-    """It is no failure, because nothing tells whether that host still has the address."""
+    """The status is not a failure, because the other host may no longer have the address."""
     monkeypatch.setenv("STATE_DIRECTORY", str(tmp_path))
     (host, other), file = network.hosts[:2], tmp_path / "agent.toml"
     file.write_text("[[vip]]\ndevice = 'eth0'\naddress = '192.0.2.64/24'\non_outage = 'keep'")
@@ -353,8 +360,10 @@ async def test_the_status_shows_another_hosts_announcement(network, tmp_path, mo
 
 
 @namespaces
-async def test_periodic_announcements_correct_a_neighbour(network, tmp_path):
-    """The entry is wrong more often than the first announcement could correct it."""
+async def test_periodic_announcements_correct_a_neighbours_arp_entry(network, tmp_path):
+    """The entry is overwritten three times, so the initial announcement alone cannot pass
+    the test.
+    """
     host = network.hosts[0]
     once = {"coord.agent.vip.neighbours.GAPS_S": (0,)}
     agent = Agent(host, "192.0.2.70/24", tmp_path, "--announce-interval", "1s", constants=once)
@@ -393,7 +402,7 @@ async def test_address_is_removed_without_a_carrier(network, tmp_path):
 
 
 @namespaces
-async def test_administrators_addresses_stay(network, tmp_path):
+async def test_addresses_configured_by_an_administrator_are_not_removed(network, tmp_path):
     """One was added to the subnet after the virtual address; the other was made permanent."""
     host = network.hosts[0]
     older, pinned = agents = [Agent(host, f"198.51.100.{n}/28", tmp_path) for n in (1, 17)]

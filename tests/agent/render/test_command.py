@@ -1,4 +1,4 @@
-"""``coord render`` as it is typed, and what it says about bad templates and options."""
+"""The ``coord render`` command, and its error messages for bad templates and options."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def render(hosts, tmp_path, monkeypatch):
 
 
 def test_a_copy_of_a_shipped_template_gives_the_same_file(render):
-    """Also after a Windows editor has saved it."""
+    """The copy has CRLF line endings and a byte order mark, as a Windows editor would save it."""
     text = render("--show haproxy").stdout
     Path("mine.j2").write_bytes(text.replace("\n", "\r\n").encode("utf-8-sig"))
     assert render("mine.j2 out --var service=web --var bind=:81 --mode 600").exit_code == 0
@@ -66,8 +66,7 @@ def test_a_copy_of_a_shipped_template_gives_the_same_file(render):
         ("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", "recursion"),
     ],
 )
-def test_template_errors_name_the_line(render, second_line, message):
-    """And write nothing."""
+def test_template_errors_name_the_line_and_write_no_file(render, second_line, message):
     Path("t.j2").write_text(f"first\n{second_line}\nthird\n")
     result = render("t.j2 out")
     assert result.exit_code == 78
@@ -92,8 +91,7 @@ def test_template_errors_name_the_line(render, second_line, message):
         ("t.j2 ./t.j2", "the template itself"),
     ],
 )
-def test_bad_options_are_explained(render, line, message):
-    """And write nothing."""
+def test_bad_options_are_explained_and_write_no_file(render, line, message):
     Path("t.j2").touch()
     result = render(line)
     assert result.exit_code in {2, 78}
@@ -101,8 +99,8 @@ def test_bad_options_are_explained(render, line, message):
     assert [path.name for path in Path().iterdir()] == ["t.j2"]
 
 
-def test_includes(render):
-    """They are beside the first template and share its variables. Errors name their file."""
+def test_included_templates_are_relative_to_the_main_one_and_share_its_variables(render):
+    """An error in an included template names that template's file."""
     Path("in/parts").mkdir(parents=True)
     files = {
         "t.j2": '{% extends "base.j2" %}{% block b %}{% include "parts/a.j2" %}{% endblock %}',
@@ -125,8 +123,8 @@ def test_includes(render):
         ('{% include ["a", "b"] %}', "not a variable or a list"),
     ],
 )
-def test_errors_are_in_the_templates_terms(render, text, expected):
-    """Python's words for them do not say what to change."""
+def test_python_errors_are_reworded_for_template_authors(render, text, expected):
+    """Python's own messages do not say what to change in the template."""
     Path("t.j2").write_text(text)
     result = render("t.j2 -")
     assert result.exit_code == 78
@@ -135,7 +133,9 @@ def test_errors_are_in_the_templates_terms(render, text, expected):
 
 @pytest.mark.slow
 def test_a_shipped_template_saves_the_file_that_it_replaces(render):
-    """Once, with its permissions. --backup keeps each previous version that was in use."""
+    """The original is saved once, with its permissions. --backup also saves the previous version at
+    each successful change.
+    """
     Path("out").write_text("the distribution's")
     Path("out").chmod(0o640)
     for port in 81, 82:
@@ -147,8 +147,7 @@ def test_a_shipped_template_saves_the_file_that_it_replaces(render):
     assert {each.stat().st_mode & 0o777 for each in (original, backup)} == {0o640}
 
 
-def test_in_place(render, monkeypatch, tmp_path):
-    """The file keeps its inode, also if a check fails or its directory cannot be written."""
+def test_in_place_keeps_the_inode_and_needs_no_writable_directory(render, monkeypatch, tmp_path):
     Path("etc").mkdir()
     Path("t.j2").write_text("new{{ instances('web') }}")
     Path("etc/out").write_text("the old text")
@@ -163,16 +162,16 @@ def test_in_place(render, monkeypatch, tmp_path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_owner(render):
-    """It also applies if the contents are already right, and an omitted part stays."""
+def test_owner_option_applies_even_if_the_contents_are_unchanged(render):
+    """If the option omits the user or the group, that part of the ownership is kept."""
     for owner, expected in ("12:34", (12, 34)), (":56", (12, 56)), ("root", (0, 56)):
         assert render(f"prometheus out --owner {owner}").exit_code == 0
         assert (Path("out").stat().st_uid, Path("out").stat().st_gid) == expected
 
 
 @pytest.mark.integration
-def test_sighup_rereads_the_template(hosts, tmp_path):
-    """And what it includes. A broken template changes nothing and ends nothing."""
+def test_sighup_rereads_the_template_and_its_includes(hosts, tmp_path):
+    """If the new template is invalid, the process keeps running and leaves the file unchanged."""
     part, out = tmp_path / "part.j2", tmp_path / "out"
     (tmp_path / "t.j2").write_text('{% include "part.j2" %}')
     part.write_text("one")
@@ -192,7 +191,7 @@ def test_sighup_rereads_the_template(hosts, tmp_path):
 @pytest.mark.integration
 @pytest.mark.parametrize("line", ["render t.j2 out --reload true", "agent --config a.toml"])
 async def test_sighup_restores_the_file(hosts, tmp_path, line):
-    """It stayed wrong after another program had replaced it, or the link to it."""
+    """Another program may have replaced the file, or the symbolic link to it."""
     out, target, log = tmp_path / "out", tmp_path / "target", tmp_path / "log"
     out.symlink_to(target)
     (tmp_path / "t.j2").write_text("ours")

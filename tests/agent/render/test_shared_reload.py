@@ -65,7 +65,7 @@ async def wait_current(text, *renderers):
 
 
 async def test_files_are_written_together_and_reloaded_once(client):
-    """Each file had a reload of its own, and HAProxy ignored the second."""
+    """With one reload for each file, HAProxy would ignore the second reload."""
     async with renderer(client, "a") as a, renderer(client, "b") as b:
         await wait_current("00", a, b)
         await change(client, 1, 1)
@@ -74,8 +74,7 @@ async def test_files_are_written_together_and_reloaded_once(client):
     assert (a.said("reloaded"), b.said("reloaded")) == (["reloaded a"] * 2, ["reloaded b"] * 2)
 
 
-async def test_a_change_during_a_reload_gets_the_next_one(client):
-    """Neither file is called current meanwhile."""
+async def test_a_change_during_a_reload_triggers_another_reload(client):
     async with renderer(client, "a") as a, renderer(client, "b") as b:
         await wait_current("00", a, b)
         Path("busy").touch()
@@ -89,8 +88,8 @@ async def test_a_change_during_a_reload_gets_the_next_one(client):
     assert loaded() == ["00", "10", "22"]
 
 
-async def test_the_longest_interval_applies_to_all_files_and_after_a_restart(client):
-    """The program may still be reloading, whichever file or process made it start."""
+async def test_the_longest_reload_interval_applies_to_all_files_and_after_a_restart(client):
+    """The program may still be busy with a reload that another file or process triggered."""
     async with renderer(client, "a", reload_interval_s=3600) as a, renderer(client, "b") as b:
         await b.wait_said("reloaded")
         await client.set("/b", b"1")
@@ -102,7 +101,7 @@ async def test_the_longest_interval_applies_to_all_files_and_after_a_restart(cli
         assert (b.state, loaded()) == ("waiting", ["00"])
 
 
-async def test_the_interval_holds_without_a_state_directory(monkeypatch):
+async def test_the_reload_interval_is_enforced_without_a_state_directory(monkeypatch):
     """A container's home directory may be read-only."""
     monkeypatch.setenv("STATE_DIRECTORY", "/dev/null/state")
     interval = ReloadInterval("reload")
@@ -113,8 +112,8 @@ async def test_the_interval_holds_without_a_state_directory(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("check", ["grep -v 9 {}", "grep -v 9 b"], ids=["before", "in-place"])
-async def test_a_rejected_file_is_not_loaded_and_holds_no_other_back(client, check):
-    """A reload for one file could read another while that was in place for its check."""
+async def test_a_file_that_fails_its_check_is_not_loaded_and_does_not_block_others(client, check):
+    """A reload for one file must not read another file that is in place only to be checked."""
     async with renderer(client, "a") as a, renderer(client, "b", check=check) as b:
         await wait_current("00", a, b)
         await change(client, 1, 9)
@@ -126,7 +125,9 @@ async def test_a_rejected_file_is_not_loaded_and_holds_no_other_back(client, che
 
 
 async def test_files_that_are_valid_only_together_are_accepted(client):
-    """Such as an upstream and its user. Each was checked with the old other, and failed forever."""
+    """An example is an upstream and the file that refers to it. If each were checked against the
+    old version of the other, both would fail forever.
+    """
     a, b = (renderer(client, name, check="cmp a b") for name in "ab")
     async with a, b:
         await wait_current("00", a, b)
@@ -137,8 +138,7 @@ async def test_files_that_are_valid_only_together_are_accepted(client):
     assert loaded() == ["00", "11"]
 
 
-async def test_a_failed_reload_is_due_for_every_file_also_after_a_restart(client):
-    """One reload that succeeds settles it for all of them."""
+async def test_a_failed_reload_fails_all_files_and_is_retried_once_after_a_restart(client):
     Path("broken").touch()
     async with renderer(client, "a") as a, renderer(client, "b") as b:
         await b.wait_said("reload_failed")
@@ -151,8 +151,8 @@ async def test_a_failed_reload_is_due_for_every_file_also_after_a_restart(client
 
 
 @pytest.mark.parametrize("removed", [0, 1])
-async def test_a_table_can_be_removed_during_a_reload(client, removed):
-    """Its task may be the one that runs the command for both files."""
+async def test_cancelling_one_task_during_a_shared_reload_does_not_block_the_other(client, removed):
+    """The cancelled task may be the one that runs the command for both files."""
     Path("busy").touch()
     async with renderer(client, "a") as a, renderer(client, "b") as b:
         await wait_until(loaded)
@@ -161,8 +161,8 @@ async def test_a_table_can_be_removed_during_a_reload(client, removed):
         await (b, a)[removed].wait_said("reloaded")
 
 
-async def test_a_file_follows_its_changed_command(client):
-    """SIGHUP changes it without restarting the task."""
+async def test_a_file_shares_reloads_after_its_reload_command_is_changed_to_match(client):
+    """SIGHUP changes the command without restarting the task."""
     async with renderer(client, "a") as a, renderer(client, "b", reload="touch other") as b:
         await asyncio.gather(a.wait_said("reloaded"), b.wait_said("reloaded"))
         assert b.report.hooks.reload(RenderSettings(**b.settings | {"reload": RELOAD}))
@@ -174,8 +174,10 @@ async def test_a_file_follows_its_changed_command(client):
     assert (loaded(), Path("other").exists()) == (["11"], False)
 
 
-async def test_a_new_template_is_adopted_by_a_task_that_waits_for_the_group(client):
-    """SIGHUP was reported as applied, but the file kept its old template until the next change."""
+async def test_a_task_that_waits_for_a_shared_reload_adopts_a_new_template(client):
+    """Otherwise SIGHUP would be reported as applied, but the file would keep its old template until
+    the next change.
+    """
     async with renderer(client, "a") as a, renderer(client, "b", coalesce_s=0) as b:
         await wait_current("00", a, b)
         Path("busy").touch()
@@ -193,8 +195,10 @@ async def test_a_new_template_is_adopted_by_a_task_that_waits_for_the_group(clie
 @pytest.mark.parametrize(
     "tool", [pytest.param(tool, marks=pytest.mark.needs(tool)) for tool in ("haproxy", "nginx")]
 )
-async def test_a_real_program_ends_up_with_both_files(client, tool):
-    """Their reload commands return at once. Nginx's two files are valid only together."""
+async def test_haproxy_and_nginx_load_the_latest_version_of_both_files(client, tool):
+    """Their reload commands return before the reload is done. The two nginx files are valid only
+    together.
+    """
     nginx, port = "nginx -p . -e error.log -c a", free_port()
     texts, start, checks, reload = {
         "haproxy": (

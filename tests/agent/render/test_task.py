@@ -1,4 +1,4 @@
-"""The renderer against a cluster: what it follows, and when it leaves the file alone."""
+"""The render task against a cluster: when it updates the file, and when it keeps the old one."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def instance(client, name, service="web", **fields):
     return Service(client, service, id=name, port=ord(name), **fields)
 
 
-async def test_it_follows_what_the_template_reads(client, dest):
-    """Also paths that depend on other znodes, and znodes that do not exist yet."""
+async def test_the_file_is_updated_when_a_znode_that_the_template_reads_changes(client, dest):
+    """This includes paths that depend on other znodes, and znodes that do not exist yet."""
     text = (
         "{% set dir = get('/which', '/none') %}"
         "{% for name in children(dir) %}{{ name }}={{ get(dir ~ '/' ~ name) }} {% endfor %}"
@@ -57,8 +57,7 @@ async def test_it_follows_what_the_template_reads(client, dest):
     assert not renderer.said("not_rendered")
 
 
-async def test_it_follows_all_services(client, dest):
-    """New services appear, unhealthy instances go, and a planned stop empties the list."""
+async def test_a_template_that_lists_all_services_tracks_their_healthy_instances(client, dest):
     text = "{% for s in services() %}{% for i in instances(s) %}{{ s }}.{{ i.id }} {% endfor %}"
     async with Renderer(client, dest, text + "{% endfor %}", coalesce_s=0.02) as renderer:
         async with instance(client, "a"), instance(client, "b", "db") as second:
@@ -69,7 +68,7 @@ async def test_it_follows_all_services(client, dest):
 
 
 async def test_a_service_without_instances_is_reported(client, dest):
-    """Its name may be misspelled."""
+    """The service name may be misspelled in the template."""
     async with instance(client, "a"):
         renderer = Renderer(client, dest, IDS + IDS.replace("web", "wbe"))
         await renderer.once()
@@ -77,7 +76,7 @@ async def test_a_service_without_instances_is_reported(client, dest):
 
 
 @pytest.mark.slow
-async def test_a_burst_causes_one_reload(client, dest):
+async def test_a_burst_of_changes_causes_one_reload(client, dest):
     """Coalescing waits for a pause, so the file goes straight to the last value."""
     await client.create("/value", b"start")
     async with Renderer(client, dest, VALUE, coalesce_s=1, reload="true") as renderer:
@@ -88,8 +87,10 @@ async def test_a_burst_causes_one_reload(client, dest):
     assert len(renderer.said("rendered")) == 2
 
 
-async def test_reloads_keep_their_distance(client, dest):
-    """The first is not delayed, and a change during the interval is applied after it."""
+async def test_reloads_respect_the_minimum_interval(client, dest):
+    """The first reload is not delayed. A change during the interval is applied when the interval
+    ends.
+    """
     await client.create("/value", b"a")
     async with Renderer(client, dest, VALUE, reload="true", reload_interval_s=3600) as renderer:
         await renderer.wait_said("reloaded")
@@ -138,8 +139,7 @@ async def test_a_failed_check_keeps_the_last_good_file(client, dest, monkeypatch
     assert (dest.parent / "log").read_text() == "good1good2"
 
 
-async def test_an_interrupted_check_is_rolled_back(client, dest):
-    """Both after a cancellation and, at the next start, after a crash."""
+async def test_the_old_file_is_restored_if_the_check_is_cancelled_or_coord_crashes(client, dest):
     dest.write_text("old")
     async with Renderer(client, dest, "new", check="sleep 100") as renderer:
         await renderer.wait_text("new")
@@ -153,8 +153,9 @@ async def test_an_interrupted_check_is_rolled_back(client, dest):
     assert dest.read_text() == "old"
 
 
-async def test_a_failed_reload_is_retried(client, dest, monkeypatch):
-    """Also after a restart, when the file is already current. It succeeds only once."""
+async def test_a_failed_reload_is_retried_until_it_succeeds_even_after_a_restart(
+    client, dest, monkeypatch
+):
     monkeypatch.chdir(dest.parent)
     reload = "test -e up || exit 7; echo x >> log"
     assert await Renderer(client, dest, "text", reload=reload).once() == 7
@@ -167,7 +168,6 @@ async def test_a_failed_reload_is_retried(client, dest, monkeypatch):
 
 
 async def test_a_template_error_keeps_the_file_until_the_data_is_fixed(client, dest):
-    """The report names the line."""
     await client.create("/value", b'{"n": 1}')
     async with Renderer(client, dest, "\n{{ (get('/value') | from_json).n }}") as renderer:
         await renderer.wait_text("\n1")
@@ -194,8 +194,10 @@ async def test_an_outage_keeps_the_file(cluster, dest):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
-async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running):
-    """Whether or not the renderer saw the loss. Those that do not return go in the end."""
+async def test_instances_that_are_lost_all_at_once_are_retained_for_a_limited_time(
+    cluster, client, dest, is_running
+):
+    """This holds whether or not the renderer was running at the time of the loss."""
     async with connect(cluster.hosts) as owner:
         for name in "abc":
             await instance(owner, name).start()
@@ -215,8 +217,7 @@ async def test_a_mass_loss_keeps_the_instances(cluster, client, dest, is_running
         await renderer.wait_text("a")
 
 
-async def test_a_damaged_state_file_is_replaced(client, dest):
-    """It is reported, and does not stop the renderer."""
+async def test_a_damaged_state_file_is_reported_and_ignored(client, dest):
     for junk in ("{", "[1]", '{"selections": [{"service": "a b"}]}'):
         dest.with_name(f".{dest.name}.coord-state").write_text(junk)
         renderer = Renderer(client, dest, "ok" + IDS)
@@ -224,7 +225,7 @@ async def test_a_damaged_state_file_is_replaced(client, dest):
         assert renderer.said("state_ignored")
 
 
-async def test_registered_text_cannot_inject(client, dest):
+async def test_service_records_cannot_inject_text_into_the_file(client, dest):
     """Records with unsafe text are left out, and a check's output never reaches the template."""
     bad = "x;\n}$(id)"
     async with instance(client, "a") as good:
@@ -240,7 +241,7 @@ async def test_registered_text_cannot_inject(client, dest):
     assert len(renderer.said("ignored")) == 3
 
 
-async def test_host_names_follow_dns(client, dest, monkeypatch):
+async def test_resolved_host_names_are_updated_when_dns_changes(client, dest, monkeypatch):
     """A name that stops resolving keeps its address, also after a restart."""
     zone = {"a.test": ["::1", "127.0.0.2"]}
 
@@ -262,8 +263,7 @@ async def test_host_names_follow_dns(client, dest, monkeypatch):
     assert dest.read_text() == "127.0.0.2 ::1 127.0.0.3"
 
 
-async def test_a_link_and_its_permissions_are_kept(client, dest):
-    """The file behind the link is replaced."""
+async def test_rendering_to_a_symlink_replaces_its_target_and_keeps_the_mode(client, dest):
     real = dest.with_name("real")
     real.touch(0o640)
     dest.symlink_to(real)
@@ -274,7 +274,7 @@ async def test_a_link_and_its_permissions_are_kept(client, dest):
 
 
 async def test_cancellation_leaves_nothing_running(cluster, client, dest):
-    """Even while the template's thread waits for an unreachable cluster."""
+    """The task is cancelled while the template's thread waits for an unreachable cluster."""
     cluster.kill_all()
     before = asyncio.all_tasks()
     async with Renderer(client, dest, IDS):
@@ -285,8 +285,10 @@ async def test_cancellation_leaves_nothing_running(cluster, client, dest):
     assert not dest.exists()
 
 
-async def test_an_agent_renders_its_own_instances_from_the_start(client, tmp_path, monkeypatch):
-    """It first wrote a file without them, which took the site down until the next reload."""
+async def test_the_first_file_includes_the_instances_that_the_same_agent_registers(
+    client, tmp_path, monkeypatch
+):
+    """A first file without them would take the site down until the next reload."""
     monkeypatch.setattr(task, "OWN_INSTANCES_WAIT_S", 600)
     (tmp_path / "t.j2").write_text(IDS)
     common = 'address = "h", port = 1, drain_time = 0, interval = "0.2s", check_timeout = 600'
@@ -315,8 +317,10 @@ async def test_an_agent_renders_its_own_instances_from_the_start(client, tmp_pat
     assert written == ["ab"]
 
 
-async def test_an_own_instance_that_never_registers_is_left_out(client, dest, monkeypatch):
-    """The others must get their requests."""
+async def test_a_local_instance_that_never_registers_is_omitted_after_a_timeout(
+    client, dest, monkeypatch
+):
+    """If the renderer waited forever, the other instances would get no requests."""
     monkeypatch.setattr(task, "OWN_INSTANCES_WAIT_S", 0.05)
     async with instance(client, "a"):
         await Renderer(client, dest, IDS, own_instances=(instance(client, "b").instance,)).once()
@@ -326,8 +330,10 @@ async def test_an_own_instance_that_never_registers_is_left_out(client, dest, mo
 @pytest.mark.slow
 @pytest.mark.parametrize("in_place", [False, True])
 @pytest.mark.parametrize("foreign", [None, "mine"], ids=["deleted", "changed"])
-async def test_an_outside_change_is_shown_until_a_reload(client, dest, foreign, in_place):
-    """The status said "current". An intact file causes no run of the reload command."""
+async def test_a_file_changed_externally_is_reported_as_failing_until_a_refresh(
+    client, dest, foreign, in_place
+):
+    """Refreshing an intact file does not run the reload command."""
     async with Renderer(client, dest, "ours", reload="true", in_place=in_place) as renderer:
         await renderer.wait_said("reloaded")
         dest.unlink()
@@ -346,7 +352,7 @@ async def test_an_outside_change_is_shown_until_a_reload(client, dest, foreign, 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["echo more >> out", "mv out live"])
 async def test_the_reload_command_may_change_the_file(client, tmp_path, monkeypatch, command):
-    """The task was "failing" for ever."""
+    """If that counted as an external change, the task would be "failing" forever."""
     monkeypatch.chdir(tmp_path)
     async with Renderer(client, tmp_path / "out", "ours", reload=command) as renderer:
         await renderer.wait_said("reloaded")
@@ -362,7 +368,9 @@ async def test_the_reload_command_may_change_the_file(client, tmp_path, monkeypa
 async def test_a_shared_reload_command_may_change_every_file(
     client, tmp_path, monkeypatch, is_edited
 ):
-    """A reload for one file left the other's task "failing". It must not hide an edit either."""
+    """A reload for one file must neither make the other file's task fail nor hide an
+    external edit.
+    """
     monkeypatch.chdir(tmp_path)
     wait = "if [ -e second ]; then touch running; while [ -e running ]; do sleep 0.05; done; fi"
     command, running = f"echo more >> first; {wait}", tmp_path / "running"
@@ -383,7 +391,7 @@ async def test_a_shared_reload_command_may_change_every_file(
 
 @pytest.mark.slow
 async def test_a_hung_mount_does_not_block_the_status(client, dest, monkeypatch):
-    """It stalled the event loop, which also renews virtual IP addresses."""
+    """A blocking stat() would stall the event loop, which also renews virtual IP addresses."""
     tasks = Supervisor(lambda _: Report(lambda _: None))
     settings = task.RenderSettings(template="t.j2", text="ours", dest=dest)
     tasks.apply(client, [NamedTask("render out", Task(task.run, settings, frozenset()))])

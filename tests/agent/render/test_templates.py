@@ -1,4 +1,4 @@
-"""The shipped templates, given to the programs that they are for."""
+"""The shipped templates, tested with the programs that they configure."""
 
 from __future__ import annotations
 
@@ -99,8 +99,7 @@ def _directory(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("tool", needs(*BALANCES))
-def test_every_file_is_valid(tool, tmp_path):
-    """With each method, without instances, and with IPv6 and awkward ones."""
+def test_every_rendered_file_passes_the_programs_config_check(tool, tmp_path):
     listen = f"127.0.0.1:{free_port()}"
     first, second = {
         "haproxy": (
@@ -157,8 +156,12 @@ def _program(tool, template, variables, command, sign):
         ),
     ],
 )
-async def test_each_program_starts_on_every_file(template, variables, command, sign, socket_path):
-    """It tells systemd so, or logs ``sign``. keepalived passed an empty file, and then hung."""
+async def test_each_program_starts_with_every_rendered_file(
+    template, variables, command, sign, socket_path
+):
+    """A program has started when it notifies systemd or logs ``sign``. The config check is not
+    enough: keepalived accepts an empty file and then hangs.
+    """
     if not can_create_namespaces():
         pytest.skip("needs root: creates network namespaces")
     for text in sorted({rendered(template, fleet, **variables) for fleet in FLEETS.values()}):
@@ -191,8 +194,8 @@ async def _wait_started(command, sign, socket_path):
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_reads_every_file():
-    """Its check parses the target files that the configuration names."""
+def test_promtool_accepts_every_rendered_target_file():
+    """``promtool check config`` also parses the target files that the configuration names."""
     for index, fleet in enumerate(FLEETS.values()):
         Path(f"{index}.json").write_text(rendered("prometheus", fleet))
     job = {"job_name": "coord", "file_sd_configs": [{"files": ["*.json"]}]}
@@ -219,8 +222,12 @@ PACKAGED = {
         ("haproxy.cfg", 1000, {}, set()),
     ],
 )
-def test_haproxy_keeps_the_packages_protections(monkeypatch, dest, uid, variables, expected):
-    """But not for an HAProxy that an ordinary user starts, which could not apply them."""
+def test_haproxy_template_keeps_the_distributions_security_settings(
+    monkeypatch, dest, uid, variables, expected
+):
+    """The settings are omitted if an ordinary user starts HAProxy, which then could not
+    apply them.
+    """
     monkeypatch.setattr(os, "geteuid", lambda: uid)
     monkeypatch.setattr(os.path, "exists", lambda _: True)
     monkeypatch.setattr(pwd, "getpwnam", lambda _: None)
@@ -228,8 +235,7 @@ def test_haproxy_keeps_the_packages_protections(monkeypatch, dest, uid, variable
     assert {line.strip() for line in text.splitlines()} & PACKAGED == expected
 
 
-def test_haproxy_keeps_idle_tcp_connections():
-    """For a day, also after a reload, unless a variable says otherwise."""
+def test_haproxy_keeps_idle_tcp_connections_for_a_day_by_default():
     text = rendered("haproxy", [], service="db", mode="tcp")
     assert "timeout tunnel 24h\n" in text
     assert "hard-stop-after 24h\n" in text
@@ -244,7 +250,7 @@ def test_nginx_is_not_hidden_by_the_default_site(monkeypatch):
         assert ("server_name ~^;" in text) is expected
 
 
-def test_keepalived_lists_one_family_with_its_weights():
+def test_keepalived_lists_the_servers_of_one_address_family_with_their_weights():
     """A draining server has weight 0, and a backup is the sorry server."""
     words = " ".join(
         rendered("keepalived", FLEETS["mixed"], service="web", vip="192.0.2.1").split()
@@ -257,7 +263,9 @@ def test_keepalived_lists_one_family_with_its_weights():
 
 @pytest.mark.parametrize("fleet", ["only draining", "only a draining backup"])
 def test_keepalived_sends_nothing_to_a_service_that_is_all_draining(fleet):
-    """The servers stay for their open connections. The only weight is on one that is down."""
+    """The servers stay listed to keep their open connections. Only a placeholder server, which is
+    down, has a nonzero weight.
+    """
     text = rendered("keepalived", FLEETS[fleet], service="web", vip="192.0.2.1")
     words = " ".join(text.split())
     assert "real_server 127.0.0.2 81 { weight 0 " in words
@@ -268,7 +276,7 @@ def test_keepalived_sends_nothing_to_a_service_that_is_all_draining(fleet):
 
 @pytest.fixture
 def setting(tmp_path, monkeypatch):
-    """Stands for the kernel's setting, which is off."""
+    """A file that stands in for the IPVS sysctl, initially 0."""
     monkeypatch.setattr(ipvs, "SETTING_FILE", tmp_path / "setting")
     ipvs.SETTING_FILE.write_text("0\n")
     return ipvs.SETTING_FILE
@@ -283,8 +291,10 @@ def persistent(client, dest, persistence="60", **settings):
 
 
 @pytest.mark.slow
-async def test_persistent_clients_leave_a_draining_server(client, setting):
-    """The kernel kept them on it at weight 0. The file is written even if the setting cannot be."""
+async def test_a_persistent_virtual_server_enables_the_ipvs_sysctl_for_draining(client, setting):
+    """Without the sysctl, the kernel keeps persistent clients on a server of weight 0. The file is
+    written even if the sysctl cannot be set.
+    """
 
     async def events(persistence):
         renderer = persistent(client, "out", persistence, reload="true")
@@ -324,8 +334,12 @@ async def test_persistent_clients_leave_a_draining_server(client, setting):
     ],
     ids=str,
 )
-async def test_a_file_that_is_not_in_force_leaves_the_kernel_alone(client, setting, commands):
-    """A trial moved the persistent clients of every virtual server on the host."""
+async def test_the_sysctl_is_not_set_for_a_file_that_keepalived_has_not_loaded(
+    client, setting, commands
+):
+    """Otherwise a trial run would move the persistent clients of every virtual server on
+    the host.
+    """
     with contextlib.suppress(ConfigError):
         await persistent(client, "out", **commands).once()
     async with persistent(client, "out", **commands) as renderer:
@@ -336,7 +350,9 @@ async def test_a_file_that_is_not_in_force_leaves_the_kernel_alone(client, setti
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["etc/keepalived", "usr/local/etc/keepalived/conf.d"])
-async def test_a_file_in_keepaliveds_directory_needs_no_reload_command(client, setting, name):
+async def test_a_file_in_keepaliveds_directory_sets_the_sysctl_without_a_reload_command(
+    client, setting, name
+):
     """Something else, such as a path unit or the script that renders it, may reload keepalived."""
     trial = persistent(client, "keepalived")
     await trial.once()
@@ -362,14 +378,13 @@ async def test_a_file_in_keepaliveds_directory_needs_no_reload_command(client, s
     ],
     ids=["function", "output", "argument"],
 )
-def test_a_missing_name_is_found_before_rendering(text, message):
+def test_an_undefined_name_is_detected_before_rendering(text, message):
     """The agent would otherwise replace a working task with one that cannot render."""
     with pytest.raises(ConfigError, match=message):
         Template("t", text, {})
 
 
-def test_names_that_a_rendering_may_not_need_are_accepted():
-    """Defaults, branches, macros and Jinja's own functions."""
+def test_optional_local_and_builtin_names_are_not_reported_as_undefined():
     text = (
         "{{ a | default(1) }}{% if b is defined %}{{ b }}{% endif %}{{ range(2) | join }}"
         "{% if true %}{% set c = 2 %}{% macro m() %}3{% endmacro %}{% endif %}{{ c }}{{ m() }}"
@@ -378,8 +393,7 @@ def test_names_that_a_rendering_may_not_need_are_accepted():
     assert Template("t", text, {}).render(readers) == b"10123"
 
 
-def test_prometheus_gets_its_target_groups():
-    """An empty list without instances."""
+def test_prometheus_template_renders_a_list_of_target_groups():
     assert json.loads(rendered("prometheus", [])) == []
     assert json.loads(
         rendered("prometheus", [instance("::1", id="a", tags=["x", "y"], meta={"a-b": "c"})])
@@ -439,8 +453,7 @@ async def _ask(port):
 @pytest.mark.integration
 @pytest.mark.parametrize("tool", needs("haproxy", "nginx"))
 @pytest.mark.smoke
-async def test_traffic_follows_the_instances(tool, client, tmp_path):
-    """From none, through weights, a drain and a failed check, to the backup."""
+async def test_traffic_follows_instance_weights_drains_health_and_backups(tool, client, tmp_path):
     port = free_port()
     reload = {
         "haproxy": f"{sys.executable} {RELOAD} master.sock",
@@ -473,8 +486,8 @@ async def test_traffic_follows_the_instances(tool, client, tmp_path):
 
 @pytest.mark.integration
 @pytest.mark.needs("haproxy")
-async def test_the_reload_script_confirms_each_reload(tmp_path):
-    """From HAProxy's start and without pauses. A rejected file is an error until it is fixed."""
+async def test_the_haproxy_reload_script_reports_whether_each_reload_succeeded(tmp_path):
+    """The reloads begin while HAProxy is starting, and follow each other without a pause."""
     port = free_port()
 
     def configure(status):
