@@ -1,4 +1,4 @@
-"""What ends the process, with which code; and what does not."""
+"""The server process: fatal errors, exit codes, the ready event, the clock and the node loop."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def application(tmp_path: Path) -> tuple[Application, list[int]]:
     ids=lambda value: type(value).__name__ if isinstance(value, BaseException) else str(value),
 )
 def test_every_error_has_its_exit_code(error: BaseException, code: int) -> None:
-    """After sysexits.h; what nobody foresaw is a fault of ours."""
+    """The codes follow sysexits.h. An unexpected exception is an internal error (70)."""
     assert exit_code_of(error) == code
 
 
@@ -76,14 +76,15 @@ def test_every_error_has_its_exit_code(error: BaseException, code: int) -> None:
         (OSError(errno.EMFILE, "too many open files"), 74),
     ],
 )
-def test_what_escapes_a_callback_ends_the_process(
+def test_an_uncaught_exception_in_a_callback_ends_the_process(
     application: tuple[Application, list[int]],
     error: Exception,
     code: int,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The loop's handler swallows nothing, or a node whose timer failed would stay up without ever
-    ticking again; the log has the traceback."""
+    """If the exception were swallowed, a node whose timer failed would stay up and never tick
+    again.
+    """
     it, codes = application
     loop = asyncio.new_event_loop()
     loop.set_exception_handler(it._on_loop_error)
@@ -109,10 +110,12 @@ def test_what_escapes_a_callback_ends_the_process(
         (AssertionError("a fault of ours"), "AssertionError('a fault of ours')"),
     ],
 )
-def test_damage_is_held_against_the_directory(
+def test_corruption_is_recorded_in_the_data_directorys_marker_file(
     application: tuple[Application, list[int]], tmp_path: Path, error: Exception, held: str
 ) -> None:
-    """The next start finds the first reason; a disk that failed is no reason."""
+    """The marker keeps the first reason. An internal error is recorded too, but a full
+    disk is not.
+    """
     it, codes = application
     it._fatal(error)
     assert CorruptionMarker(tmp_path).reason() == held
@@ -123,7 +126,9 @@ def test_damage_is_held_against_the_directory(
 
 
 def test_damage_that_caused_a_storage_error_is_recorded(application, tmp_path):
-    """After log damage during a snapshot installation, the next start did not verify the log."""
+    """Otherwise, after log damage during a snapshot installation, the next start would not verify
+    the log.
+    """
     it, codes = application
     error = StorageError("no snapshot can be installed")
     error.__cause__ = CorruptionError("a bad page")
@@ -146,7 +151,7 @@ def test_damage_that_caused_a_storage_error_is_recorded(application, tmp_path):
 def test_running_out_of_descriptors_does_not_end_the_process(
     application: tuple[Application, list[int]], context: dict[str, Any]
 ) -> None:
-    """A connection that could not be accepted harms nobody else."""
+    """A failed accept() does not affect the other connections."""
     it, codes = application
     loop = asyncio.new_event_loop()
     it._on_loop_error(loop, context)
@@ -158,7 +163,7 @@ def test_running_out_of_descriptors_does_not_end_the_process(
 def test_a_second_signal_ends_the_process_at_once(
     application: tuple[Application, list[int]],
 ) -> None:
-    """With the code that a shell gives to a process ended by that signal."""
+    """The exit code is 128 plus the signal number, as in a shell."""
     it, codes = application
     it._on_signal(signal.SIGTERM)
     assert not codes
@@ -169,13 +174,15 @@ def test_a_second_signal_ends_the_process_at_once(
 
 @pytest.mark.parametrize("role", [MemberRole.VOTER, MemberRole.JOINING])
 @pytest.mark.uncompiled
-def test_a_node_is_announced_once_the_others_count_on_it(
+def test_a_voter_reports_ready_but_a_joining_member_does_not(
     application: tuple[Application, list[int]],
     role: MemberRole,
     monkeypatch: pytest.MonkeyPatch,
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    """A supervisor that waits for that before it stops the next node leaves a majority."""
+    """A supervisor can then preserve the quorum by waiting for "ready" before it stops the next
+    node.
+    """
     monkeypatch.setattr("coord.app.collector.Collector.start", lambda _self: None)
     single, loop = Single(), asyncio.new_event_loop()
     listed = Membership((replace(single.membership.members[0], role=role),))
@@ -189,10 +196,10 @@ def test_a_node_is_announced_once_the_others_count_on_it(
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
-async def test_a_new_cluster_is_announced_with_its_feature_level_or_after_a_limit(
+async def test_a_new_cluster_reports_ready_once_it_has_a_feature_level_or_after_a_timeout(
     application, is_committed, monkeypatch, capfd
 ):
-    """`coord user add` needs the level, and scripts run it right after the announcement."""
+    """`coord user add` needs the feature level, and scripts run it right after the ready event."""
     monkeypatch.setattr("coord.app.collector.Collector.start", lambda _self: None)
     monkeypatch.setattr("coord.app.application.FIRST_LEVEL_WITHIN_S", 600 if is_committed else 0.5)
     server = Moved(NoPeers(), ())
@@ -221,7 +228,6 @@ async def test_a_new_cluster_is_announced_with_its_feature_level_or_after_a_limi
 
 
 def test_the_clock_counts_milliseconds_and_never_steps_back() -> None:
-    """Boot time for deadlines, Unix time for display."""
     clock = SystemClock()
     first = clock.monotonic_ms()
 
@@ -230,7 +236,7 @@ def test_the_clock_counts_milliseconds_and_never_steps_back() -> None:
 
 
 async def test_a_stopped_node_loop_drops_pending_calls() -> None:
-    """They would use the closed store."""
+    """The calls would use the closed store."""
     loop, ran = asyncio.get_running_loop(), []
     node_loop = NodeLoop(loop)
     node_loop.call_soon(lambda: ran.append("soon"))
@@ -244,8 +250,7 @@ async def test_a_stopped_node_loop_drops_pending_calls() -> None:
     assert ran == []
 
 
-async def test_the_node_loop_runs_calls() -> None:
-    """Soon, later, and not at all if cancelled."""
+async def test_the_node_loop_runs_scheduled_calls_unless_they_are_cancelled() -> None:
     node_loop = NodeLoop(asyncio.get_running_loop())
     done = asyncio.Event()
     ran: list[str] = []

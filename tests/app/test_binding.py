@@ -1,4 +1,4 @@
-"""Ports: bound early, and a clear word on who holds one that is taken."""
+"""Binding ports at startup, and the errors when that fails."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ LINE = (
 
 @pytest.fixture
 def taken() -> Iterator[socket.socket]:
-    """A socket of this process that listens."""
+    """A listening socket of this process."""
     with socket.create_server(("127.0.0.1", 0)) as made:
         yield made
 
 
 def test_a_bound_socket_does_not_listen_yet() -> None:
-    """A client that comes before the node serves is refused at once, not left waiting."""
+    """A client that connects before the node serves is refused at once instead of waiting."""
     with (
         bind(f"127.0.0.1:{free_port()}", "client") as made,
         socket.socket() as early,
@@ -38,8 +38,7 @@ def test_a_bound_socket_does_not_listen_yet() -> None:
         early.connect(made.getsockname())
 
 
-def test_a_taken_port_names_its_holder(taken: socket.socket) -> None:
-    """Process number and command line, found by way of /proc."""
+def test_the_error_for_a_port_in_use_names_the_listening_process(taken: socket.socket) -> None:
     port = taken.getsockname()[1]
     with pytest.raises(PortTakenError, match=rf"port {port} .*process {os.getpid()} \(") as caught:
         bind(f"127.0.0.1:{port}", "client")
@@ -54,7 +53,6 @@ def test_an_address_of_another_machine_is_a_configuration_error() -> None:
 
 
 def test_a_name_that_does_not_resolve_is_a_configuration_error() -> None:
-    """With the name in the message."""
     with pytest.raises(ConfigError, match=r"no-such-host\.invalid"):
         bind("no-such-host.invalid:4000", "peer")
 
@@ -63,8 +61,9 @@ def test_a_name_that_does_not_resolve_is_a_configuration_error() -> None:
     ("number", "words"),
     [(errno.EACCES, "below 1024"), (errno.ENOBUFS, "No buffer space")],
 )
-def test_other_failures_say_what_the_system_said(number: int, words: str) -> None:
-    """Permission has its own advice."""
+def test_eacces_gets_advice_and_other_bind_errors_include_the_system_message(
+    number: int, words: str
+) -> None:
     assert words in str(explained(OSError(number, os.strerror(number)), "h:80", "client"))
 
 
@@ -80,21 +79,18 @@ def fake_proc(root: Path, *, owner: bool = True) -> Path:
     return root
 
 
-def test_the_holder_is_found_by_its_socket(tmp_path: Path) -> None:
-    """Listening table → inode → descriptor → command line."""
+def test_the_process_on_a_port_is_found_by_its_socket_inode(tmp_path: Path) -> None:
     assert holder_of(2281, fake_proc(tmp_path)) == "process 42 (coord serve --id 1)"
 
 
-def test_another_ports_holder_is_not_named(tmp_path: Path) -> None:
-    """Only the port that was asked about."""
+def test_a_process_on_a_different_port_is_not_reported(tmp_path: Path) -> None:
     assert holder_of(2282, fake_proc(tmp_path)) == ""
 
 
-def test_a_holder_that_cannot_be_seen_is_not_guessed(tmp_path: Path) -> None:
-    """Another user's process: its descriptors are hidden."""
+def test_no_process_is_reported_if_its_descriptors_are_not_visible(tmp_path: Path) -> None:
+    """The descriptors of another user's process are hidden."""
     assert holder_of(2281, fake_proc(tmp_path, owner=False)) == ""
 
 
-def test_without_proc_there_is_no_holder(tmp_path: Path) -> None:
-    """Other systems have no such table."""
+def test_no_process_is_reported_on_a_system_without_proc(tmp_path: Path) -> None:
     assert holder_of(2281, tmp_path / "absent") == ""

@@ -1,4 +1,4 @@
-"""Blocked output stops no caller, and a loop that a disk blocks still has its probes answered."""
+"""Logging to a blocked pipe, and health probes while the event loop is blocked."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def warn(handler, message, **fields):
 
 
 @pytest.mark.slow
-def test_an_unread_log_drops_lines_and_says_how_many(piped):
+def test_logging_to_a_full_pipe_drops_lines_and_reports_their_count(piped):
     """Neither logging nor the flush at exit waits for the reader, and the order is kept."""
     handler, reader = piped
     for number in range(200):
@@ -55,8 +55,8 @@ def test_an_unread_log_drops_lines_and_says_how_many(piped):
     assert 0 < dropped < 150
 
 
-def test_a_flood_ends_with_its_last_line_and_a_count(piped):
-    """Other messages are not held back."""
+def test_a_repeated_log_message_is_rate_limited_and_ends_with_a_count(piped):
+    """Other messages are not suppressed."""
     handler, reader = piped
     for number in range(500):
         warn(handler, "flood", number=number)
@@ -113,8 +113,8 @@ def test_probes_name_the_disk_that_blocks_the_loop(watched, caplog):
     assert caplog.messages == ["event loop is blocked"]
 
 
-def test_a_loop_that_hangs_for_another_reason_is_not_called_alive(watched):
-    """Its supervisor must restart it."""
+def test_livez_does_not_answer_if_the_loop_is_blocked_but_not_by_the_disk(watched):
+    """The supervisor must restart such a server."""
     asked = threading.Event()
     port = watched(asked.set)
     assert asked.wait(30)
@@ -123,8 +123,8 @@ def test_a_loop_that_hangs_for_another_reason_is_not_called_alive(watched):
 
 
 @pytest.mark.parametrize("is_disk", [True, False])
-def test_a_blocked_loop_replaces_the_status_line(watched, tmp_path, is_disk):
-    """The loop cannot withdraw its own "in quorum"."""
+def test_the_watchdog_reports_a_blocked_loop_in_the_systemd_status(watched, tmp_path, is_disk):
+    """A blocked loop cannot replace its earlier "in quorum" status itself."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
         systemd.settimeout(60)

@@ -30,14 +30,16 @@ PEERS = {number: f"h{number}:2281" for number in (1, 2, 3)}
         ({1: "other"}, True),
     ],
 )
-def test_any_server_of_a_running_cluster_blocks(clusters, blocks):
+def test_any_peer_that_still_runs_a_cluster_blocks_serving(clusters, blocks):
     """That includes server 6, which has become a voter since the backup."""
     former = FormerCluster("old", {}, (1, 2, 3, 4, 5), 0)
     assert bool(conflict(former, clusters)) is blocks
 
 
-def test_a_second_import_does_not_serve():
-    """It must not advise wiping the peers, which may have accepted writes since their import."""
+def test_an_imported_server_does_not_serve_if_a_peer_runs_another_cluster():
+    """The message must not advise wiping the peers, which may have accepted writes since their
+    import.
+    """
     imported = FormerCluster("", {1: "a:2281"}, (), 0)
 
     assert not conflict(imported, {})
@@ -85,7 +87,7 @@ def restored(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["old", "other"])
 @fast_in_virtual_time
-async def test_a_cluster_that_was_seen_blocks_until_all_its_servers_are_empty(restored, cluster):
+async def test_peers_once_seen_running_block_serving_until_all_are_wiped(restored, cluster):
     assert not await restored.serves({1: cluster, 2: cluster}, running_s=1)
     assert not await restored.serves({})
     assert not await restored.serves({1: cluster}, empty=[2])
@@ -96,8 +98,8 @@ async def test_a_cluster_that_was_seen_blocks_until_all_its_servers_are_empty(re
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_servers_that_are_seen_one_at_a_time_block(restored):
-    """During a rolling restart, the restored server became a second cluster."""
+async def test_peers_seen_running_at_different_times_all_block_serving(restored):
+    """Otherwise, during a rolling restart, the restored server would become a second cluster."""
     assert not await restored.serves({1: "old"}, running_s=1)
     assert not await restored.serves({2: "old"}, running_s=1)
     assert not await restored.serves({}, empty=[2])
@@ -106,13 +108,13 @@ async def test_servers_that_are_seen_one_at_a_time_block(restored):
 
 
 @fast_in_virtual_time
-async def test_the_survivor_of_a_lost_majority_blocks_until_it_is_empty(restored):
+async def test_a_single_surviving_peer_blocks_serving_until_it_is_wiped(restored):
     assert not await restored.serves({1: "old"})
     assert await restored.serves({}, empty=[1])
 
 
 @fast_in_virtual_time
-async def test_a_server_that_cannot_record_what_it_saw_stops(restored, monkeypatch):
+async def test_a_failure_to_record_the_running_peers_raises_storage_error(restored, monkeypatch):
     monkeypatch.setattr(former_cluster, "sync_all", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     with pytest.raises(StorageError, match="full"):
         await restored.serves({1: "old"}, running_s=1)
@@ -121,13 +123,13 @@ async def test_a_server_that_cannot_record_what_it_saw_stops(restored, monkeypat
 
 @pytest.mark.parametrize("running", [{}, {1: "old"}, {1: "old", 2: "old"}])
 @fast_in_virtual_time
-async def test_a_rehearsal_at_other_addresses_serves(restored, running):
+async def test_a_copy_restored_at_other_addresses_serves_even_if_the_source_runs(restored, running):
     restored.node.advertise_peer = "elsewhere:2281"
     assert await restored.serves(running)
 
 
 @fast_in_virtual_time
-async def test_slow_peers_are_heard_even_without_a_wait_for_sessions(restored):
+async def test_startup_waits_for_slow_peers_even_if_the_session_wait_is_zero(restored):
     former_cluster.write(restored.node.dir, FormerCluster("old", PEERS, (1, 2, 3), 0))
     asyncio.get_running_loop().call_later(8, lambda: restored.running.update({1: "old", 2: "old"}))
     assert not await restored.serves({})

@@ -1,4 +1,6 @@
-"""When the server collects all cycles, which pauses it for every live object."""
+"""When the server runs the garbage collector. A full collection pauses it longer on a
+larger heap.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +38,10 @@ def pauses(monkeypatch):
     gc.enable()
 
 
-def test_a_costly_collection_needs_cycles_and_a_large_heap_that_has_doubled(monkeypatch):
-    """It ran after every 20,000 connections, and took 145 ms with 10,000 sessions."""
+def test_a_large_heap_is_fully_collected_only_if_it_has_cycles_and_has_doubled(monkeypatch):
+    """With 10,000 sessions, a full collection takes 145 ms, which is too long to repeat after every
+    20,000 connections.
+    """
     heap, collected, checks = [(collector.CHEAP_BLOCKS_MAX + 1, 0)], [], []
     monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: heap[-1][0])
     monkeypatch.setattr(collector.gc, "get_stats", lambda: [{"collected": heap[-1][1]}, {}])
@@ -70,8 +74,7 @@ def test_a_small_heap_is_collected_at_every_check_unless_that_proves_slow(monkey
 
 
 @pytest.mark.slow
-def test_an_old_cycle_is_freed(monkeypatch):
-    """It has outlived the young generations."""
+def test_a_cycle_in_the_oldest_generation_is_freed(monkeypatch):
     monkeypatch.setattr(collector.sys, "getallocatedblocks", lambda: 0)
     cycle = Cycle()
     gc.collect()
@@ -83,7 +86,9 @@ def test_an_old_cycle_is_freed(monkeypatch):
 
 
 def test_the_young_generations_stay_small_while_old_objects_are_replaced(pauses):
-    """Python's own count stays at zero then. With 10,000 reconnects, a collection took 25 ms."""
+    """Python's allocation count stays at zero in this case, so Python does not collect. After
+    10,000 reconnects, a collection would take 25 ms.
+    """
     objects = [[] for _ in range(2 * collector.THRESHOLDS[0])]
     gc.collect(1)
     for at in range(len(objects)):
@@ -98,8 +103,8 @@ def test_the_young_generations_stay_small_while_old_objects_are_replaced(pauses)
 
 
 @pytest.mark.skipif(not collector.YOUNG_GENERATION, reason="there is only one young generation")
-def test_a_cycle_that_outlives_some_checks_is_freed_without_a_full_collection(pauses):
-    """A server with a large heap would keep it."""
+def test_a_cycle_that_survives_several_checks_is_freed_without_a_full_collection(pauses):
+    """A server with a large heap rarely runs a full collection, and would keep the cycle."""
     policy, cycle = collector.YoungCollector(), Cycle()
     pauses.append(collector.YOUNG_PAUSE_S / 10)
     for _ in range(5):
@@ -113,7 +118,8 @@ def test_a_cycle_that_outlives_some_checks_is_freed_without_a_full_collection(pa
 
 
 def test_a_check_does_not_disturb_a_thread_that_builds_a_tuple(monkeypatch):
-    """The thread that reads the certificates failed with SystemError, and the server exited.
+    """Otherwise the thread that reads the certificates could fail with SystemError and stop the
+    server.
 
     Each time that a built-in function returns to a check, a thread finishes one tuple and begins
     the next.

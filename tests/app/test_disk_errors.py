@@ -1,4 +1,4 @@
-"""A full disk and an unwritable data directory are called by their names."""
+"""Error messages for a full disk and an unwritable data directory."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ def raising(error):
 
 @pytest.fixture
 def full(monkeypatch, tmp_path):
-    """Fill the disk, and return what should be said about it."""
+    """Simulate a full disk, and return the expected message."""
     monkeypatch.setattr(disk_errors, "free_bytes_of", lambda _directory: lambda: 4096)
     return f"the disk of {tmp_path} is full (4096 bytes free): enlarge the disk"
 
 
-def test_the_fatal_line_names_a_full_disk(full, tmp_path, caplog):
-    """It has no traceback, and the next start does not suspect the data."""
+def test_a_fatal_error_on_a_full_disk_is_logged_as_a_full_disk(full, tmp_path, caplog):
+    """No traceback is logged, and no corruption marker is written."""
     flags = {"node.id": "1", "node.dir": str(tmp_path), "cluster.initial": "1=127.0.0.1:1"}
     config = load({key: (value, "--set") for key, value in flags.items()}, {}, None)
     codes, corruption_marker = [], CorruptionMarker(tmp_path)
@@ -52,8 +52,7 @@ def test_the_fatal_line_names_a_full_disk(full, tmp_path, caplog):
     assert (codes, corruption_marker.reason()) == ([74], "")
 
 
-def test_a_start_names_a_full_disk(full, tmp_path, monkeypatch):
-    """The exit code is still that of a disk failure."""
+def test_serve_reports_a_full_disk_at_startup_and_exits_with_74(full, tmp_path, monkeypatch):
     monkeypatch.setattr(application, "run", raising(SHORT_WRITE))
     result = CliRunner().invoke(serve_command, [*GIVEN, str(tmp_path)])
 
@@ -61,8 +60,7 @@ def test_a_start_names_a_full_disk(full, tmp_path, monkeypatch):
     assert result.exit_code == 74
 
 
-def test_compact_names_a_full_disk(full, tmp_path, monkeypatch):
-    """It opens the log as a server does."""
+def test_compact_reports_a_full_disk(full, tmp_path, monkeypatch):
     (tmp_path / "log").mkdir()
     monkeypatch.setattr(compact, "compact", raising(SHORT_WRITE))
 
@@ -71,20 +69,20 @@ def test_compact_names_a_full_disk(full, tmp_path, monkeypatch):
 
 @pytest.mark.usefixtures("full")
 @pytest.mark.parametrize("error", [CorruptionError("x"), DirectoryInUseError("x"), KeyError("x")])
-def test_a_full_disk_hides_no_other_cause(error, tmp_path):
-    """More space would not help."""
+def test_unrelated_errors_are_not_attributed_to_a_full_disk(error, tmp_path):
     assert disk_errors.full_disk(error, tmp_path) is None
 
 
-def test_a_disk_with_space_is_not_called_full(tmp_path):
-    """Nor is one that cannot be measured."""
+def test_a_disk_with_free_or_unknown_space_is_not_reported_as_full(tmp_path):
     assert disk_errors.full_disk(SHORT_WRITE, tmp_path) is None
     assert disk_errors.full_disk(SHORT_WRITE, tmp_path / "absent") is None
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EROFS])
-def test_an_unwritable_directory_is_not_called_suspect(number, tmp_path, monkeypatch):
-    """The marker file is merely the first that a server opens."""
+def test_the_error_for_an_unwritable_directory_does_not_name_the_marker_file(
+    number, tmp_path, monkeypatch
+):
+    """The marker file, ``suspect``, only happens to be the first file that a server opens."""
     monkeypatch.setattr(Path, "mkdir", raising(OSError(number, os.strerror(number))))
     with pytest.raises(StorageError) as caught, fatal_signals.remembered(tmp_path):
         pass

@@ -26,7 +26,6 @@ socket.getaddrinfo = getaddrinfo
 
 @pytest.mark.integration
 async def test_sigterm_during_bootstrap_does_not_wait_for_a_name_server(tmp_path):
-    """The process stayed until the lookup of a peer's name ended."""
     (tmp_path / "sitecustomize.py").write_text(HUNG_LOOKUP)
     path = os.pathsep.join(filter(None, [str(tmp_path), os.environ.get("PYTHONPATH")]))
     node = ServedNode(1, tmp_path / "node")

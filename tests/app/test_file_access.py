@@ -94,8 +94,8 @@ def site(monkeypatch, tmp_path):
         yield Site(owned(Path(name), 0, 0o755))
 
 
-def test_a_key_store_of_zookeeper_is_copied_and_left_as_it_is(site):
-    """Root could read it, so the check passed, and the server then did not start."""
+def test_the_advice_for_zookeepers_key_store_is_to_copy_it_not_to_change_it(site):
+    """Root can read the file, so a check as root would pass although the server cannot start."""
     made = Pki(site.root).server()
     store = site.root / "key store.pem"
     store.write_bytes((made / "tls.key").read_bytes() + (made / "tls.crt").read_bytes())
@@ -120,7 +120,7 @@ def test_the_files_of_a_tls_directory_are_checked(site, owner, name):
     assert made.stat().st_uid != SERVER
 
 
-def test_two_files_of_one_name_get_different_copies(site):
+def test_the_advice_copies_files_with_the_same_name_to_different_paths(site):
     made, settings = Pki(site.root).server(), {}
     for key, name in {"tls.cert": "tls.crt", "tls.key": "tls.key", "tls.ca": "ca.crt"}.items():
         settings[key] = site.directory(key, 0, 0o755) / "zk.pem"
@@ -129,7 +129,7 @@ def test_two_files_of_one_name_get_different_copies(site):
     assert site.remedied(settings).count("cannot read") == 3
 
 
-def test_a_closed_directory_behind_a_link_is_named(site):
+def test_an_inaccessible_directory_behind_a_symlink_is_reported(site):
     closed = site.directory("closed", ZOOKEEPER, 0o700)
     (site.root / "link").symlink_to(site.digest("closed/digest", mode=0o644))
 
@@ -145,7 +145,7 @@ def test_a_supplementary_group_counts_but_roots_groups_do_not(site, monkeypatch)
     assert site.check(secret(site.digest(mode=0o640))) == ""
 
 
-def test_an_acl_counts(site):
+def test_read_access_through_a_posix_acl_is_accepted(site):
     entries = [(1, 6, -1), (2, 4, SERVER), (4, 0, -1), (16, 4, -1), (32, 0, -1)]
     acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
     path = site.digest()
@@ -164,7 +164,7 @@ def test_the_configuration_file_is_checked(site):
 
 
 def test_no_copy_of_the_configuration_file_is_advised(site):
-    """The supervisor would go on passing the original."""
+    """The supervisor would still pass the original path to the server."""
     closed = site.directory("etc", 0, 0o750)
     site.file = site.file.rename(closed / "coord.toml")
 
@@ -173,8 +173,8 @@ def test_no_copy_of_the_configuration_file_is_advised(site):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("closed", [".", "lib"])
-def test_an_installation_that_the_user_cannot_run_is_named(site, closed):
-    """Root installed it with the umask 027."""
+def test_an_installation_that_the_user_cannot_run_is_reported(site, closed):
+    """This happens if root installs coord with umask 027."""
     prefix = site.root / "opt"
     venv.create(prefix)
     subprocess.run(["chmod", "-R", "a+rX", prefix], check=True)
@@ -198,7 +198,7 @@ def test_a_file_to_be_created_needs_a_writable_directory(site, key):
     assert f"cannot write to {site.root}/x ({key})" in site.check({key: site.root / "x"})
 
 
-def test_files_that_root_left_are_named(site):
+def test_root_owned_files_that_the_server_must_write_are_reported(site):
     for path in (site.data / "log", site.root / "audit"):
         path.touch(0o644)
 
@@ -209,7 +209,7 @@ def test_directories_that_the_supervisor_creates_may_be_missing(site):
     assert site.check({"local.socket": "/run/coord-of-a-test/coord.sock"}) == ""
 
 
-def test_on_a_volume_of_roots_the_lock_file_shows_the_user(site):
+def test_in_a_root_owned_data_directory_the_lock_files_owner_is_the_server_user(site):
     owned(site.data, 0, 0o777)
     assert site.check(secret(site.digest())) == ""
 
@@ -251,7 +251,7 @@ def show(site, tmp_path, monkeypatch):
     return change
 
 
-def test_the_unit_names_the_user_before_the_first_start(site, show):
+def test_the_user_is_read_from_the_systemd_unit_before_the_first_start(site, show):
     site.data.rmdir()
 
     warnings = site.remedied(secret(site.digest()))
@@ -260,7 +260,7 @@ def test_the_unit_names_the_user_before_the_first_start(site, show):
     assert "(node.dir) does not exist" in warnings
 
 
-def test_the_units_user_counts_and_not_the_directorys_owner(site, show):
+def test_the_units_user_takes_precedence_over_the_data_directorys_owner(site, show):
     owned(site.data, SERVER, 0o700)
     assert f"user nobody cannot write to {site.data}" in site.check({})
 
@@ -269,7 +269,7 @@ def test_the_units_user_counts_and_not_the_directorys_owner(site, show):
 
 
 @pytest.mark.parametrize("key", ["Group", "SupplementaryGroups"])
-def test_the_units_groups_count(site, show, key):
+def test_read_access_through_the_units_groups_is_accepted(site, show, key):
     group, path = grp.getgrnam("daemon"), site.digest(mode=0o640)
     os.chown(path, 0, group.gr_gid)
     assert "cannot read" in site.check(secret(path))
@@ -284,7 +284,7 @@ def test_the_units_program_must_be_executable(site, show):
     assert f"cannot run {site.root}/coord" in site.check({})
 
 
-def test_a_unit_that_starts_the_environments_python_runs_this_installation(site, show):
+def test_a_unit_that_runs_the_virtual_environments_python_is_recognized(site, show):
     """A virtual environment's interpreter is a link to a file outside it."""
     python = site.root / "python"
     python.symlink_to("/bin/sh")
@@ -305,7 +305,7 @@ def test_a_data_directory_that_the_unit_makes_read_only_needs_a_drop_in(site, sh
 
 
 @pytest.mark.parametrize("key", ["audit.file", "local.socket"])
-def test_under_the_unit_files_are_sent_to_its_directories(site, show, key):
+def test_the_advice_for_an_unwritable_file_is_a_path_that_the_unit_can_write(site, show, key):
     own = site.directory("own", pwd.getpwnam("nobody").pw_uid, 0o700)
     read_only = site.check({key: own / "x"})
     show(ReadWritePaths=f'"{site.root}"')
@@ -319,7 +319,7 @@ def test_under_the_unit_files_are_sent_to_its_directories(site, show, key):
 
 
 @pytest.mark.parametrize("value", ["yes", "tmpfs"])
-def test_the_unit_hides_home_directories_with_any_data_directory(site, show, value):
+def test_paths_hidden_by_protect_home_are_reported(site, show, value):
     show(ProtectHome=value)
 
     assert "which hides /home/audit" in site.check({"audit.file": "/home/audit"})
@@ -336,7 +336,7 @@ def test_only_protect_home_makes_home_directories_read_only(site, show, value, i
 
 
 def test_a_data_directory_that_links_out_of_the_units_directories_is_checked(site, show):
-    """The check passed, and the server then found its directory read-only."""
+    """Otherwise the check would pass, and the server would then find its directory read-only."""
     state = site.directory("state", 0, 0o755)
     (state / "data").symlink_to(site.data)
     site.data = state / "data"
@@ -356,7 +356,7 @@ def test_a_data_directory_that_links_out_of_the_units_directories_is_checked(sit
         ({"User": "root"}, "runs as root"),
     ],
 )
-def test_what_is_unknown_of_the_unit_is_noted(site, show, properties, reason):
+def test_unit_settings_that_cannot_be_checked_produce_a_note(site, show, properties, reason):
     show(**properties)
 
     (line,) = site.check({}).splitlines()
@@ -373,7 +373,9 @@ def test_what_is_unknown_of_the_unit_is_noted(site, show, properties, reason):
     ],
 )
 def test_a_changed_or_invalid_unit_is_a_warning(site, show, properties, remedy):
-    """The rehearsal of an import passed, and the server did not start after the cutover."""
+    """Otherwise the dry run of an import would pass, and the server would not start after the
+    cutover.
+    """
     show(**properties)
 
     (line,) = site.check({}).splitlines()
@@ -390,7 +392,7 @@ def test_a_failure_of_systemctl_is_noted_only_if_the_unit_is_installed(site, tmp
     assert site.check({}).startswith("note: coord.service was not checked")
 
 
-def test_a_check_that_cannot_assume_the_users_ids_says_so(site, monkeypatch):
+def test_a_check_that_cannot_switch_user_advises_rerunning_as_the_server_user(site, monkeypatch):
     """This happens to other users, and to root in a container without CAP_SETUID."""
 
     def refuse(_):

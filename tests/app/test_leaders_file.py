@@ -1,4 +1,4 @@
-"""Who has led is still known after a restart; a file that says nothing sensible says nothing."""
+"""The file that keeps the history of leaders across restarts."""
 
 from __future__ import annotations
 
@@ -17,8 +17,7 @@ FIRST = Leadership(1, 3, 1_700_000_000_000, START)
 SECOND = Leadership(2, 1, 1_700_000_001_000, SILENCE)
 
 
-def test_what_was_written_is_read(tmp_path: Path) -> None:
-    """The newest, as many as a node keeps."""
+def test_the_file_round_trips_and_keeps_only_the_newest_entries(tmp_path: Path) -> None:
     file = LeadersFile(tmp_path)
     assert file.read() == []
     file.write([FIRST, SECOND])
@@ -37,22 +36,20 @@ def test_what_was_written_is_read(tmp_path: Path) -> None:
         b" " * 100_000,
     ],
 )  # fmt: skip
-def test_any_other_content_is_none(tmp_path: Path, content: bytes) -> None:
-    """Whatever the disk or a person left there."""
+def test_an_invalid_file_reads_as_an_empty_history(tmp_path: Path, content: bytes) -> None:
     (tmp_path / LEADERS_FILE).write_bytes(content)
     assert LeadersFile(tmp_path).read() == []
 
 
-def test_a_file_that_cannot_be_written_is_done_without(
+def test_a_write_failure_is_logged_and_not_raised(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Said in the log, and no more."""
     LeadersFile(tmp_path / "gone").write([FIRST])
     assert "cannot be written" in caplog.text
 
 
-async def test_a_node_recalls_and_goes_on_writing(tmp_path: Path) -> None:
-    """Terms that it has not reached are not its own past."""
+async def test_a_node_loads_the_saved_history_and_appends_new_leaders(tmp_path: Path) -> None:
+    """Entries with a term higher than the node's current term are dropped."""
     single = Single()
     history, term = single.node.leaders, int(single.node.raft.term)
     history.kept.clear()

@@ -15,7 +15,7 @@ from coord_client.hosts import parse_connect_string
 
 
 def test_only_the_servers_user_can_connect_whatever_the_umask(socket_path):
-    """The mode is all that protects an operator's rights."""
+    """Only the file mode keeps other users from getting operator rights."""
     umask = os.umask(0)
     try:
         with local_socket.listen(socket_path):
@@ -25,7 +25,7 @@ def test_only_the_servers_user_can_connect_whatever_the_umask(socket_path):
 
 
 def test_an_abandoned_socket_is_replaced_and_one_in_use_is_not(socket_path):
-    """A crash needs no cleanup, and a second server cannot take the first one's operators."""
+    """A crash needs no cleanup, and a second server cannot take over the first one's socket."""
     local_socket.listen(socket_path).close()
     with local_socket.listen(socket_path), socket.socket(socket.AF_UNIX) as client:
         with pytest.raises(ConfigError, match="in use by another process"):
@@ -33,7 +33,7 @@ def test_an_abandoned_socket_is_replaced_and_one_in_use_is_not(socket_path):
         client.connect(str(socket_path))
 
 
-def test_another_file_is_never_deleted(socket_path):
+def test_a_regular_file_at_the_socket_path_is_not_deleted(socket_path):
     """The path may be a mistake."""
     socket_path.write_text("precious")
     with pytest.raises(ConfigError, match="not a socket"):
@@ -49,8 +49,8 @@ def test_an_unusable_path_is_explained(socket_path, name, why):
 
 
 @pytest.mark.parametrize("path", ["/data/coord.sock", "coord.sock"])
-def test_the_socket_stays_out_of_the_data_directory(path):
-    """Copies and restores of the directory would trip over it."""
+def test_the_socket_path_must_be_absolute_and_outside_the_data_directory(path):
+    """A socket in the data directory would interfere with copying and restoring it."""
     environment = {
         "COORD_NODE_ID": "1",
         "COORD_NODE_DIR": "/data",
@@ -61,8 +61,8 @@ def test_the_socket_stays_out_of_the_data_directory(path):
         load({}, environment, None)
 
 
-def test_a_connect_string_names_one_socket():
-    """Its path is no chroot, and a host may still be called unix."""
+def test_a_unix_connect_string_must_name_a_single_socket():
+    """The socket's path is not parsed as a chroot, and "unix" is still a valid host name."""
     (host,), chroot = parse_connect_string("unix:/run/a b/coord.sock")
 
     assert (host.name, host.is_socket, chroot) == ("/run/a b/coord.sock", True, "")
@@ -75,12 +75,12 @@ def test_a_connect_string_names_one_socket():
 
 @pytest.mark.parametrize("text", ["unix:coord.sock", "unix:run/coord.sock", "unix:~/coord.sock"])
 def test_a_relative_socket_path_is_explained(text):
-    """It was reported as a host with a bad port."""
+    """Otherwise the path would be reported as a host with an invalid port."""
     with pytest.raises(MisuseError, match="absolute path"):
         parse_connect_string(text)
 
 
-def test_a_platform_without_unix_sockets_says_so(monkeypatch):
+def test_a_unix_address_is_rejected_on_a_platform_without_unix_sockets(monkeypatch):
     """On Windows, connecting would end in an AttributeError or a NotImplementedError."""
     monkeypatch.delattr(socket, "AF_UNIX")
     with pytest.raises(MisuseError, match="not supported on this platform"):

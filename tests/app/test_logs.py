@@ -1,4 +1,4 @@
-"""Log lines: one per event, fields beside the message, for people and for machines."""
+"""The server's JSON and console log formats."""
 
 from __future__ import annotations
 
@@ -31,7 +31,6 @@ def written(form: str, level: str = "info") -> tuple[logging.Logger, io.StringIO
 
 
 def test_a_json_line_holds_event_and_fields() -> None:
-    """Every line is an object on its own."""
     log, stream = written("json")
     log.warning("peer %s refused", 3, extra={"reason": "no member", "at": ("h", 1)})
 
@@ -44,7 +43,7 @@ def test_a_json_line_holds_event_and_fields() -> None:
 
 
 def test_a_console_line_holds_event_and_fields() -> None:
-    """Values with spaces are quoted, so that pairs can be told apart."""
+    """Values with spaces are quoted, so that the key=value pairs are unambiguous."""
     log, stream = written("console")
     log.error("peer refused", extra={"peer": 3, "reason": "no member"})
 
@@ -54,8 +53,7 @@ def test_a_console_line_holds_event_and_fields() -> None:
     assert "\x1b" not in line
 
 
-def test_a_terminal_gets_colour() -> None:
-    """The level is coloured and nothing else."""
+def test_the_level_is_coloured_on_a_terminal() -> None:
     formatter = logs.ConsoleFormatter(1, colour=True)
     record = logging.makeLogRecord({"levelname": "ERROR", "msg": "event"})
 
@@ -64,7 +62,6 @@ def test_a_terminal_gets_colour() -> None:
 
 @pytest.mark.parametrize("form", ["json", "console"])
 def test_a_traceback_is_kept(form: str) -> None:
-    """It is what a report of a fault needs."""
     log, stream = written(form)
     try:
         raise ValueError("broken rule")
@@ -76,7 +73,6 @@ def test_a_traceback_is_kept(form: str) -> None:
 
 
 def test_lines_below_the_level_are_not_written() -> None:
-    """Debug lines only when asked for."""
     log, stream = written("console", "warning")
     log.info("quiet")
 

@@ -20,7 +20,9 @@ WILDCARD = {"node.client": "0.0.0.0:2181"}
     ],
 )
 def test_a_server_that_may_be_behind_nat_publishes_nothing(settings, expected):
-    """Curator adopted a container's host name and could not reconnect after session expiry."""
+    """Otherwise Curator would adopt a container's host name and fail to reconnect after session
+    expiry.
+    """
     base = {"node.id": "1", "node.dir": "d", "cluster.initial": "1=127.0.0.1:2281/node1:2181"}
     flags = {key: (value, "test") for key, value in (base | settings).items()}
 

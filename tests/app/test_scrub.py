@@ -41,8 +41,8 @@ class Watched:
 
 
 @pytest.mark.slow
-async def test_a_damaged_file_stays_unused_until_it_is_replaced(tmp_path: Path) -> None:
-    """Nobody is sent it again, and the node goes on."""
+async def test_a_damaged_snapshot_is_withdrawn_and_a_new_one_is_requested(tmp_path: Path) -> None:
+    """The snapshot is no longer sent to followers, and the node keeps running."""
     watched = Watched(tmp_path / "data")
     data = bytearray(watched.path.read_bytes())
     data[len(data) // 2] ^= 1
@@ -89,10 +89,10 @@ async def test_a_log_that_is_damaged_while_open_is_reported(tmp_path: Path) -> N
     assert str(path) in str(error)
 
 
-async def test_a_sound_file_is_looked_into_once(
+async def test_an_intact_snapshot_is_checked_only_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A follower that refuses it again and again makes no more work than the first time."""
+    """A follower that keeps rejecting the snapshot must not cause repeated checks."""
     watched = Watched(tmp_path / "data")
 
     for _ in range(3):
@@ -110,10 +110,10 @@ async def test_a_sound_file_is_looked_into_once(
     watched.store.close(clean=True)
 
 
-async def test_a_node_that_stood_still_takes_no_sound_file_for_damaged(
+async def test_a_successful_check_counts_even_if_its_result_is_read_after_the_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However long ago the check has ended when the node looks again."""
+    """A node that was stalled must not treat an intact snapshot as damaged."""
     watched = Watched(tmp_path / "data")
     monkeypatch.setattr(check_process, "_PATIENCE_S", 0)
     monkeypatch.setattr(check_process, "_PATIENCE_S_PER_MIB", 0)
@@ -129,10 +129,12 @@ async def test_a_node_that_stood_still_takes_no_sound_file_for_damaged(
 
 
 @pytest.mark.slow
-async def test_a_check_ends_when_the_tree_grows_under_it(
+async def test_a_tree_check_is_aborted_if_the_file_grows_too_much(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its reader would keep the file growing until the disk is full, and the file never shrinks."""
+    """The check's read transaction would make the file grow until the disk is full, and the file
+    never shrinks.
+    """
     watched = Watched(tmp_path / "data")
     told = tmp_path / "process"
     program = tmp_path / "python"

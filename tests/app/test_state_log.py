@@ -60,12 +60,12 @@ def single():
 
 @pytest.fixture
 def observed(single, caplog):
-    """Its log."""
+    """The state log of the single node."""
     return Observed(single, single.node, caplog)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_a_healthy_cluster_is_quiet(caplog, role):
+def test_a_healthy_cluster_logs_nothing(caplog, role):
     """Clients and writes are not changes of state."""
     trio = Trio()
     observed = Observed(trio, getattr(trio, role).node, caplog)
@@ -73,8 +73,7 @@ def test_a_healthy_cluster_is_quiet(caplog, role):
     assert observed.after(12_000) == []
 
 
-def test_a_killed_leader_and_then_the_quorum(caplog):
-    """Each is logged once, and the cause names the missing servers."""
+def test_loss_of_the_leader_and_then_of_the_quorum_are_each_logged_once(caplog):
     trio = Trio()
     leader, survivor = trio.leader, trio.follower
     (third,) = (it for it in trio.servers if it not in (leader, survivor))
@@ -93,7 +92,9 @@ def test_a_killed_leader_and_then_the_quorum(caplog):
 
 
 def test_a_peer_that_has_just_started_gets_time_to_answer(caplog):
-    """The wait for its start counted as silence, so a healthy cutover logged "peer lost"."""
+    """If the time before the peer started counted as silence, a healthy cutover would log "peer
+    lost".
+    """
     trio = Trio()
     leader, late = trio.leader, trio.follower
     kill(trio, late)
@@ -104,8 +105,7 @@ def test_a_peer_that_has_just_started_gets_time_to_answer(caplog):
     assert events(observed.after(3_000)) == ["peer lost"]
 
 
-def test_a_planned_stop_is_no_warning(caplog):
-    """It was logged as "peer lost", like a crash."""
+def test_a_planned_stop_of_a_peer_is_logged_at_info_level(caplog):
     trio, stopped = Trio(), set()
     observed, follower = Observed(trio, trio.leader.node, caplog, stopped), trio.follower
     stopped.add(follower.id)
@@ -114,8 +114,7 @@ def test_a_planned_stop_is_no_warning(caplog):
     assert (line.msg, line.peer, line.levelno) == ("peer stopped", follower.id, logging.INFO)
 
 
-def test_a_nearly_full_disk_refuses_no_writes_until_a_second_one(caplog):
-    """Both ends are logged too."""
+def test_writes_refused_is_logged_only_while_two_of_three_disks_are_nearly_full(caplog):
     trio = Trio()
     first, second = (it for it in trio.servers if it is not trio.leader)
     observed, plenty = Observed(trio, first.node, caplog), first.disk.free_bytes
@@ -132,7 +131,7 @@ def test_a_nearly_full_disk_refuses_no_writes_until_a_second_one(caplog):
 
 
 @pytest.mark.uncompiled
-def test_a_full_disk_is_not_stuck(single, observed, monkeypatch):
+def test_a_full_disk_is_logged_as_full_and_not_as_stuck(single, observed, monkeypatch):
     """The tree cannot be written in either case, but the remedies differ."""
     monkeypatch.setattr(single.store, "writes_allowed", lambda: False)
     single.store.space.disk_is_short, single.store.space.reason = True, "disk: 0 bytes free"
@@ -144,7 +143,7 @@ def test_a_full_disk_is_not_stuck(single, observed, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_leader_that_was_just_elected_is_not_blamed(caplog):
+def test_a_newly_elected_leader_is_not_logged_as_the_cause_of_a_lost_quorum(caplog):
     """After a restart of all servers, the election can end at any moment."""
     caplog.set_level(logging.INFO, "coord.app.state_log")
     for outage_ms in range(4_000, 5_500, 100):
@@ -165,7 +164,7 @@ def test_a_leader_that_was_just_elected_is_not_blamed(caplog):
 
 
 def test_a_partition_is_logged_with_its_duration(caplog):
-    """No connection closes, so only the silence shows it."""
+    """No connection closes, so the partition can be detected only by a timeout."""
     trio = Trio()
     observed = Observed(trio, trio.leader.node, caplog)
     for server in trio.servers:
@@ -179,8 +178,7 @@ def test_a_partition_is_logged_with_its_duration(caplog):
     assert 7_000 <= records[1].duration_ms <= 10_000
 
 
-def test_the_leader_reports_a_silent_follower(caplog):
-    """It is back when it answers again."""
+def test_the_leader_logs_when_a_follower_stops_and_resumes_responding(caplog):
     trio = Trio()
     observed, follower = Observed(trio, trio.leader.node, caplog), trio.follower
     follower.drops = (object,)
@@ -192,8 +190,8 @@ def test_the_leader_reports_a_silent_follower(caplog):
 
 
 @pytest.mark.parametrize(("role", "who"), [("leader", "peer"), ("follower", "server")])
-def test_both_ends_report_a_follower_that_answers_but_gets_no_entries(caplog, role, who):
-    """It passed as healthy, and neither log had a line about it."""
+def test_a_responsive_follower_that_gets_no_entries_is_logged_as_behind(caplog, role, who):
+    """Both the leader and the follower log this. The follower would otherwise appear healthy."""
     trio = Trio()
     observed, follower = Observed(trio, getattr(trio, role).node, caplog), trio.follower
     client, send = trio.leader.client(timeout_ms=30_000), trio.leader.send
@@ -213,8 +211,8 @@ def test_both_ends_report_a_follower_that_answers_but_gets_no_entries(caplog, ro
 
 
 @pytest.mark.slow
-def test_a_first_snapshot_is_no_problem_until_it_stops_arriving(caplog, monkeypatch):
-    """A healthy cutover logged a lag of 10**15 entries, and advised adding a member."""
+def test_a_new_servers_snapshot_transfer_causes_a_warning_only_if_it_stalls(caplog, monkeypatch):
+    """Otherwise a healthy cutover would log a lag of 10**15 entries, and advise adding a member."""
     options = partial(StoreOptions, snapshots=SnapshotPolicy(log_entries_kept=0))
     monkeypatch.setattr("tests.support.node.trio.StoreOptions", options)
     trio = Trio()
@@ -266,7 +264,7 @@ def test_a_first_snapshot_is_no_problem_until_it_stops_arriving(caplog, monkeypa
     assert new.node.has_joined
 
 
-def test_a_stuck_disk(single, observed):
+def test_a_stuck_disk_and_its_recovery_are_each_logged_once(single, observed):
     """The duration counts from the start of the write."""
     client = single.client()
     single.hands.disk_works = False
@@ -277,7 +275,7 @@ def test_a_stuck_disk(single, observed):
     assert 5_800 <= end.duration_ms <= 6_300
 
 
-def test_a_slow_disk(single, observed):
+def test_a_slow_disk_is_logged_once_and_so_is_its_recovery(single, observed):
     """One slow write among fast ones is not reported."""
     writer = single.node.log_writer = MeasuredLogWriter()
 
@@ -292,8 +290,7 @@ def test_a_slow_disk(single, observed):
     assert after_writes(*[0.001] * 20) == ["disk is no longer slow"]
 
 
-def test_refused_writes(single, observed, monkeypatch):
-    """The cause is the store's."""
+def test_refused_writes_are_logged_with_their_cause_and_duration(single, observed, monkeypatch):
     space = single.store.space
     monkeypatch.setattr(single.store, "writes_allowed", lambda: not space.reason)
     monkeypatch.setattr(space, "is_over_quota", lambda: bool(space.reason))
@@ -305,8 +302,7 @@ def test_refused_writes(single, observed, monkeypatch):
     assert (resumed.msg, resumed.duration_ms) == ("writes resumed", 2_000)
 
 
-def test_a_snapshot(single, observed):
-    """It is logged with its revision."""
+def test_a_snapshot_is_logged_with_its_revision(single, observed):
     single.node.housekeeping.take_snapshot(lambda _outcome: None)
     (taken,) = observed.after(1_000)
     assert (taken.msg, taken.revision) == ("snapshot taken", single.store.machine.applied_index)
@@ -346,24 +342,24 @@ def test_a_second_corrupt_copy_stops_a_server_without_a_snapshot(single, monkeyp
 
 
 @pytest.mark.parametrize(("step_ms", "direction"), [(60_000, "forward"), (-60_000, "backward")])
-def test_a_step_of_the_clock(single, observed, monkeypatch, step_ms, direction):
-    """The time of day is compared with the monotonic clock."""
+def test_a_system_clock_jump_is_logged_with_its_direction_and_size(
+    single, observed, monkeypatch, step_ms, direction
+):
     wall_ms = single.hands.wall_ms
     monkeypatch.setattr(single.hands, "wall_ms", lambda: wall_ms() + step_ms)
     (jump,) = observed.after(1_000)
     assert (jump.msg, jump.direction, jump.ms) == ("system clock jumped", direction, 60_000)
 
 
-def test_a_pause_is_no_step_of_the_clock(single, observed):
-    """Both clocks advance during it."""
+def test_a_process_pause_is_logged_as_a_stall_and_not_as_a_clock_jump(single, observed):
+    """The wall clock and the monotonic clock both advance during a pause."""
     single.hands.take_ms(5_000)
     records = observed.after(3_000)
     assert events(records) == ["server stalled", "leader elected"]
     assert records[0].duration_ms == 5_100
 
 
-def test_expired_sessions_are_named_or_counted(single, observed):
-    """One gets a line with its client, and many share a line."""
+def test_one_expired_session_is_logged_by_id_and_many_as_a_count(single, observed):
     session = single.client().conn.session
     (one,) = observed.after(15_000)
     assert (one.msg, one.session, one.client) == ("session expired", hex(session), "test")

@@ -1,4 +1,4 @@
-"""What supervisor and node tell each other."""
+"""Notifications to systemd, and detecting the exit of the parent process."""
 
 from __future__ import annotations
 
@@ -22,17 +22,15 @@ def heard(directory: Path, environment: dict[str, str], *lines: str) -> bytes:
 
 
 def test_states_arrive_as_one_datagram(tmp_path: Path) -> None:
-    """sd_notify(3): one line per assignment."""
+    """The format is that of sd_notify(3), with one assignment on each line."""
     assert heard(tmp_path, {}, "READY=1", "STATUS=fine") == b"READY=1\nSTATUS=fine"
 
 
-def test_without_a_supervisor_nothing_is_sent() -> None:
-    """Neither an error nor a socket."""
+def test_notifying_without_notify_socket_does_not_raise() -> None:
     Notifier({}, 1).tell("READY=1")
 
 
-def test_a_supervisor_that_is_gone_does_not_matter(tmp_path: Path) -> None:
-    """Its socket's name may outlive it."""
+def test_notifying_a_missing_socket_does_not_raise(tmp_path: Path) -> None:
     Notifier({"NOTIFY_SOCKET": str(tmp_path / "absent")}, 1).tell("READY=1")
 
 
@@ -47,20 +45,20 @@ def test_a_supervisor_that_is_gone_does_not_matter(tmp_path: Path) -> None:
         ({}, None),
     ],
 )
-def test_signs_of_life_come_twice_per_interval_if_wanted(
+def test_the_watchdog_interval_is_half_of_watchdog_usec(
     environment: dict[str, str], interval_s: float | None
 ) -> None:
-    """Only when they are for this process."""
+    """The watchdog is disabled if WATCHDOG_PID names another process, or WATCHDOG_USEC is
+    invalid.
+    """
     assert Notifier({"NOTIFY_SOCKET": "/x", **environment}, 1).watchdog_s == interval_s
 
 
 def test_without_a_socket_there_is_no_watchdog() -> None:
-    """There is nowhere to send to."""
     assert Notifier({"WATCHDOG_USEC": "3000000"}, 1).watchdog_s is None
 
 
-def test_the_parents_end_shows_on_the_pipe() -> None:
-    """While the other end is open and silent it lives; at the end of the stream it is gone."""
+def test_eof_on_the_pipe_means_that_the_parent_has_exited() -> None:
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     assert not parent_has_ended(reading)
@@ -71,8 +69,8 @@ def test_the_parents_end_shows_on_the_pipe() -> None:
     os.close(reading)
 
 
-def test_a_descriptor_that_is_no_pipe_counts_as_a_parent_that_has_ended() -> None:
-    """Better to stop than to run unsupervised for ever."""
+def test_a_closed_descriptor_is_treated_as_an_exited_parent() -> None:
+    """Stopping is safer than running unsupervised forever."""
     reading, writing = os.pipe()
     os.close(reading)
     os.close(writing)

@@ -1,4 +1,4 @@
-"""A server that waits for its cluster answers probes and says what it waits for."""
+"""A server that is waiting for its cluster answers probes and reports why it is waiting."""
 
 from __future__ import annotations
 
@@ -49,7 +49,9 @@ def _responder(tmp_path, settings=(), reason="starting"):
     ],
 )
 async def test_four_letter_words(tmp_path, settings, word, expected):
-    """It answers as ZooKeeper does without a quorum, so a `ruok` probe does not restart it."""
+    """The server answers as ZooKeeper does without a quorum, so a `ruok` probe does not
+    restart it.
+    """
     with socket.create_server(("127.0.0.1", 0)) as client:
         async with _responder(tmp_path, settings).answering(client, None, 0):
             reader, writer = await asyncio.open_connection(*client.getsockname())
@@ -58,8 +60,7 @@ async def test_four_letter_words(tmp_path, settings, word, expected):
             writer.close()
 
 
-async def test_it_answers_and_returns_the_sockets(tmp_path):
-    """It is alive but not ready, serves nothing else, and leaves the ports to the real server."""
+async def test_a_waiting_server_is_live_but_not_ready_and_hands_over_its_sockets(tmp_path):
     responder = _responder(tmp_path, reason="waiting for server 3")
     with (
         socket.create_server(("127.0.0.1", 0)) as client,
@@ -111,7 +112,7 @@ async def test_different_initial_members_are_shown(tmp_path, requires_login):
     assert views[0].network == (None if requires_login else NETWORK)
 
 
-def test_a_connection_that_outlasts_the_event_loop_is_no_error(tmp_path):
+def test_a_connection_still_open_at_loop_shutdown_causes_no_error(tmp_path):
     """The server treats an error that reaches its event loop as fatal."""
     reported = []
 

@@ -1,4 +1,4 @@
-"""What the node is told, from the configuration and the files that it names."""
+"""Building the node's settings from the configuration and the files that it names."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DIGEST = "super:qW/HnTfCSoQpB5G8LgkwT3IbiFc="
 
 
 def configured(directory: Path, environment: Mapping[str, str]) -> Config:
-    """A node on its own in a directory."""
+    """The configuration of a single node in ``directory``."""
     flags = {
         "node.id": ("1", "--id"),
         "node.dir": (str(directory / "data"), "--dir"),
@@ -37,38 +37,38 @@ def with_digest_in(directory: Path, content: bytes) -> Config:
 
 
 @pytest.mark.parametrize("ending", ["", "\n", "\r\n"])
-def test_the_super_user_is_read_from_the_file_that_is_named(tmp_path: Path, ending: str) -> None:
-    """As editors and secret stores leave it, with a line end or without."""
+def test_the_super_digest_is_read_from_a_file_with_or_without_a_line_ending(
+    tmp_path: Path, ending: str
+) -> None:
     config = with_secrets(with_digest_in(tmp_path, (DIGEST + ending).encode()))
 
     assert config.zookeeper.super_digest == DIGEST
 
 
-def test_without_a_file_the_configuration_stays_as_it_is(tmp_path: Path) -> None:
-    """Nothing is looked for that was not named."""
+def test_without_a_super_digest_file_the_configuration_is_unchanged(tmp_path: Path) -> None:
     config = configured(tmp_path, {"COORD_ZOOKEEPER_SUPER_DIGEST": DIGEST})
 
     assert with_secrets(config) is config
 
 
 @pytest.mark.parametrize("content", [b"", b"super:secret", b"\xff\xfe", f"{DIGEST}\nx".encode()])
-def test_a_file_that_holds_no_digest_stops_the_node(tmp_path: Path, content: bytes) -> None:
-    """The file is named, what it holds is not: it may be a password."""
+def test_an_invalid_super_digest_file_is_a_configuration_error(
+    tmp_path: Path, content: bytes
+) -> None:
+    """The error does not show the file's contents, which may be a password."""
     with pytest.raises(ConfigError, match="must contain one USER:DIGEST") as caught:
         with_secrets(with_digest_in(tmp_path, content))
 
     assert "secret" not in str(caught.value)
 
 
-def test_a_file_that_is_missing_stops_the_node(tmp_path: Path) -> None:
-    """A node without the super user it was promised is not what was asked for."""
+def test_a_missing_super_digest_file_is_a_configuration_error(tmp_path: Path) -> None:
     config = configured(tmp_path, {"COORD_ZOOKEEPER_SUPER_DIGEST_FILE": str(tmp_path / "none")})
     with pytest.raises(ConfigError, match="No such file"):
         with_secrets(config)
 
 
-def test_settings_reach_the_node(tmp_path: Path) -> None:
-    """Each one that the node takes, none of them at its default."""
+def test_configured_values_are_passed_to_the_node_settings(tmp_path: Path) -> None:
     environment = {
         "COORD_SESSIONS_TIMEOUT_MS_MIN": "2s",
         "COORD_SESSIONS_TIMEOUT_MS_MAX": "40s",
@@ -94,8 +94,8 @@ def test_settings_reach_the_node(tmp_path: Path) -> None:
     assert DIGEST not in repr(settings)
 
 
-def test_no_field_of_the_node_is_left_at_its_default(tmp_path, monkeypatch):
-    """The node would ignore the user's value. ``make_node`` adds ``network_status``."""
+def test_every_node_settings_field_is_set_from_the_configuration(tmp_path, monkeypatch):
+    """Otherwise the node would ignore the user's value. ``make_node`` sets ``network_status``."""
     monkeypatch.setattr(wiring, "NodeSettings", lambda _raft, **given: {"raft", *given})
     config = configured(tmp_path, {"COORD_STORAGE_ALLOW_ANY_FILESYSTEM": "true"})
     store = open_store(config, Parts())

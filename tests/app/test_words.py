@@ -1,4 +1,4 @@
-"""Who a node says it is, and its settings by ZooKeeper's names."""
+"""The version line and the settings that the four-letter words report."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from coord.app.words import settings_of, version_line
 from coord.config import load
 
 
-def test_the_version_is_zookeepers_with_our_name_behind() -> None:
-    """Three single numbers, a dash, and a date where programs look for one."""
+def test_the_version_line_has_zookeepers_format_with_a_coord_suffix() -> None:
+    """Programs that parse the line expect three numbers, a dash and a build date."""
     assert re.fullmatch(
         rf"3\.9\.\d-coord-{re.escape(coord.__version__)}, built on \d{{4}}-\d\d-\d\d \d\d:\d\d UTC",
         version_line(),
@@ -18,7 +18,6 @@ def test_the_version_is_zookeepers_with_our_name_behind() -> None:
 
 
 def test_settings_come_from_the_configuration() -> None:
-    """Ports without their hosts; times in ticks where ZooKeeper has ticks."""
     flags = {
         "node.id": ("2", "--id"),
         "node.dir": ("data", "--dir"),
