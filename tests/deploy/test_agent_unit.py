@@ -48,8 +48,8 @@ def started(stack, *command, **options):
 
 
 @pytest.mark.slow
-def test_the_watchdog_stops_the_resource_before_the_rest_is_killed(tmp_path):
-    """A container's unit of the same name is left alone."""
+def test_exec_stop_post_lets_the_watchdog_finish_and_kills_leftover_processes(tmp_path):
+    """Processes of a unit with the same name in a container are not killed."""
     assert re.search(r"(?m)^KillMode=process$", UNIT.read_text(encoding="utf-8"))
     with ExitStack() as stack:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -69,7 +69,7 @@ def test_the_watchdog_stops_the_resource_before_the_rest_is_killed(tmp_path):
 
 
 def test_nothing_is_killed_outside_the_unit(tmp_path):
-    """For example, if someone tries the command in a login session."""
+    """An operator may try the ExecStopPost command in a login session."""
     with ExitStack() as stack:
         neighbour = started(stack, "sleep", "600")
         for pid in ("self", neighbour.pid):

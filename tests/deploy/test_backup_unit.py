@@ -15,7 +15,7 @@ UNIT = (Path(__file__).parents[2] / "deploy/systemd/coord-backup.service").read_
 
 
 @pytest.mark.integration
-def test_it_needs_no_credentials_and_a_failure_deletes_nothing(tmp_path):
+def test_the_backup_needs_no_credentials_and_a_failed_run_deletes_no_backup(tmp_path):
     backups, server = tmp_path / "backups", ServedNode(1, tmp_path / "data")
     state = "/var/lib/" + re.search(r"StateDirectory=(.+)", UNIT)[1]
     words = re.search(r"ExecStart=\S+ (.+) \$OPTIONS", UNIT)[1].replace(state, str(backups)).split()

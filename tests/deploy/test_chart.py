@@ -1,4 +1,7 @@
-"""The Helm chart: what it generates, what it refuses, and its preStop hook."""
+"""The Helm chart: generated objects, rejected values, and the preStop hook.
+
+The hook delays the termination of a deleted pod while the quorum depends on that pod.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ def render(values):
 
 
 @pytest.mark.needs("helm")
-def test_the_manifests_are_what_the_chart_generates(tmp_path):
+def test_the_checked_in_manifests_match_the_charts_output(tmp_path):
     """If this fails, run deploy/helm/generate.sh."""
 
     def objects(file):
@@ -49,7 +52,9 @@ def test_the_manifests_are_what_the_chart_generates(tmp_path):
 
 
 def test_the_manifest_keeps_the_immutable_fields_of_earlier_releases():
-    """Kubernetes refuses an update that changes one, but first fills in its defaults."""
+    """Kubernetes rejects an update that changes one of these fields. It compares them after it has
+    applied its defaults.
+    """
     found = yaml.safe_load_all((DEPLOY / "kubernetes" / "coord.yaml").read_text(encoding="utf-8"))
     (spec,) = (it["spec"] for it in found if it["kind"] == "StatefulSet")
     labels = {"app.kubernetes.io/name": "coord"}
@@ -67,7 +72,7 @@ def test_the_manifest_keeps_the_immutable_fields_of_earlier_releases():
 
 @pytest.mark.needs("helm", "promtool", "kubernetes_validate")
 def test_every_option_renders_valid_objects(tmp_path):
-    """The operators' own kinds have no schema here."""
+    """Custom resources are not validated against a schema, because none is available here."""
     objects = render(EVERYTHING)
     built_in, rules = tmp_path / "built_in.yaml", tmp_path / "rules.yaml"
     kinds = {"Certificate", "PodMonitor", "PrometheusRule"}
@@ -96,7 +101,9 @@ def test_every_option_renders_valid_objects(tmp_path):
     [("replicas=3", "false"), ("env[0].name=COORD_LOCAL_TRUST_LOOPBACK,env[0].value=on", "on")],
 )
 def test_pods_trust_their_socket_instead_of_loopback(values, trust):
-    """Behind a mesh sidecar, every client was an operator. A variable must appear only once."""
+    """Behind a service mesh sidecar, trusting loopback would make every client an operator. A value
+    in ``env`` replaces the default instead of duplicating the variable.
+    """
     (container,) = render(values)["StatefulSet", "coord"]["spec"]["template"]["spec"]["containers"]
     local = {(it["name"], it["value"]) for it in container["env"] if "_LOCAL_" in it["name"]}
     socket = dict(local)["COORD_LOCAL_SOCKET"]
@@ -106,8 +113,10 @@ def test_pods_trust_their_socket_instead_of_loopback(values, trust):
 
 
 @pytest.mark.needs("helm")
-def test_scaling_restarts_no_pod():
-    """The membership changes while all servers run."""
+def test_changing_replicas_does_not_change_the_pod_template():
+    """A changed template would restart the pods, but the membership must change while all servers
+    run.
+    """
     three, five = (render(f"replicas={n}")["StatefulSet", "coord"]["spec"] for n in (3, 5))
     assert three | {"replicas": 5} == five
     declared = "replicas=1,bootstrap.backup.file=a,bootstrap.backup.claim=gone"
@@ -156,7 +165,6 @@ def test_scaling_restarts_no_pod():
     ],
 )
 def test_values_that_cannot_work_are_refused(values, message):
-    """Before anything is installed."""
     done = run("helm", "template", "coord", CHART, "--set", values)
     assert done.returncode != 0
     assert message in done.stderr
@@ -238,7 +246,7 @@ def stop_time(replicas, state_at, log, voters=None, more=lambda _address: {}, to
 def test_a_deleted_pod_stays_only_while_the_quorum_needs_it(
     replicas, own, others, outcome, tmp_path
 ):
-    """It does not hold up an uninstall, or its own repair."""
+    """The hook must not block an uninstall, or the restart that would repair its own pod."""
     log = tmp_path / "log"
     stopped_s = stop_time(replicas, lambda _s: (own, others), log)
 
@@ -248,15 +256,17 @@ def test_a_deleted_pod_stays_only_while_the_quorum_needs_it(
 
 
 @pytest.mark.parametrize("told", ["unmanaged", "unknown"])
-def test_the_last_pods_give_up_unless_the_others_are_known_to_come_back(told, tmp_path):
-    """Nothing else tells them that the cluster is being stopped."""
+def test_the_hook_stops_waiting_unless_the_other_deleted_pods_will_restart(told, tmp_path):
+    """The last pods have no other way to detect that the whole cluster is being stopped."""
     stopped_s = stop_time(3, lambda _s: (UP, [DELETED]), tmp_path / "log", told=lambda _s: told)
     assert 0 < stopped_s < REPAIRED_S
 
 
 @pytest.mark.parametrize(("replicas", "voters", "stopped_s"), [(5, 3, 0), (3, 5, REPAIRED_S)])
-def test_the_membership_overrides_an_outdated_config_map(replicas, voters, stopped_s, tmp_path):
-    """A rollout right after shrinking waited a day for servers that had been removed."""
+def test_the_hook_prefers_the_servers_voter_count_to_an_outdated_config_map(
+    replicas, voters, stopped_s, tmp_path
+):
+    """Otherwise a rollout right after shrinking would wait for servers that have been removed."""
     assert stop_time(replicas, lambda _s: (UP, [UP, UP]), tmp_path / "log", voters) == stopped_s
 
 
@@ -265,7 +275,7 @@ def test_the_membership_overrides_an_outdated_config_map(replicas, voters, stopp
     ("votes", "reaches", "stopped_s"), [(True, [0, 1], 3), (True, [], None), (False, [0, 1], None)]
 )
 @in_each_image
-def test_only_connected_voters_release_a_pod(votes, reaches, stopped_s, tmp_path):
+def test_the_hook_counts_only_voters_that_can_reach_each_other(votes, reaches, stopped_s, tmp_path):
     """Ready servers that reach only the leader could not elect its successor."""
 
     def more(address):
@@ -281,8 +291,8 @@ def test_only_connected_voters_release_a_pod(votes, reaches, stopped_s, tmp_path
 
 @pytest.mark.slow
 @in_each_image
-def test_a_server_that_is_ready_only_briefly_does_not_release_a_pod(tmp_path):
-    """It stays ready for a moment after it has begun to fall behind."""
+def test_the_hook_does_not_count_a_server_that_is_ready_only_briefly(tmp_path):
+    """A server stays ready for a moment after it has begun to fall behind."""
 
     def state_at(now_s):
         return UP, [UP, UP if now_s % 10 < 3 else BEHIND]
@@ -295,8 +305,8 @@ def test_a_server_that_is_ready_only_briefly_does_not_release_a_pod(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("leader", ["own", 0])
 @in_each_image
-def test_a_voter_that_often_falls_silent_does_not_release_a_pod(leader, tmp_path):
-    """It stays ready, but writes stopped once the majority depended on it."""
+def test_the_hook_does_not_count_a_voter_that_often_stops_responding(leader, tmp_path):
+    """Such a voter stays ready, but writes would stop once the majority depended on it."""
     times = []
 
     def state_at(now_s):
@@ -312,8 +322,10 @@ def test_a_voter_that_often_falls_silent_does_not_release_a_pod(leader, tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["", "link", "disk"])
-def test_a_pod_waits_for_tests_that_began_after_its_deletion(fault, tmp_path):
-    """The last ones passed a moment before the fault. The next are due after five seconds."""
+def test_the_hook_waits_for_link_and_disk_tests_newer_than_the_pods_deletion(fault, tmp_path):
+    """The servers' previous tests passed just before the fault. The next ones are due after five
+    seconds.
+    """
     times = []
 
     def state_at(now_s):
@@ -340,8 +352,10 @@ def test_a_pod_waits_for_tests_that_began_after_its_deletion(fault, tmp_path):
     assert (tmp_path / "log").exists() == bool(fault)
 
 
-def test_an_election_does_not_release_a_waiting_pod(tmp_path):
-    """No server is ready during one, so for 30 s DNS may omit a pod as if it were deleted."""
+def test_the_hook_keeps_waiting_through_a_leader_election(tmp_path):
+    """No server is ready during an election, so for 30 s DNS may omit a pod as if it were
+    deleted.
+    """
 
     def state_at(now_s):
         if 100 <= now_s < 103:
@@ -352,8 +366,10 @@ def test_an_election_does_not_release_a_waiting_pod(tmp_path):
 
 
 @pytest.mark.parametrize("own", [UP, NO_LEADER])
-def test_a_surplus_pod_stays_until_it_is_told_to_stop(own, tmp_path):
-    """Going from three to one, each deleted pod sees a majority of other ready servers."""
+def test_a_scaled_down_pod_keeps_running_until_coord_pod_answers_stop(own, tmp_path):
+    """When scaling from three pods to one, each deleted pod sees a majority of other
+    ready servers.
+    """
 
     def told(now_s):
         return "stay" if now_s < 500 else "stop"
@@ -366,8 +382,10 @@ def test_a_surplus_pod_stays_until_it_is_told_to_stop(own, tmp_path):
     ("others", "waits"), [([UP, DELETED], True), ([UP, UP], False), ([DELETED] * 2, False)]
 )
 @in_each_image
-def test_without_the_api_deleted_pods_do_not_count_on_each_other(others, waits, tmp_path):
-    """Even while DNS has not noticed their deletion. A rollout and an uninstall still end."""
+def test_without_the_kubernetes_api_the_hook_does_not_count_other_deleted_pods(
+    others, waits, tmp_path
+):
+    """This holds even while DNS still lists them. A rollout and an uninstall must still finish."""
 
     def state_at(now_s):
         return UP, [UP, UP] if now_s < 30 else others
@@ -377,5 +395,5 @@ def test_without_the_api_deleted_pods_do_not_count_on_each_other(others, waits, 
 
 
 def test_a_single_server_stops_at_once(tmp_path):
-    """Its Service has already dropped it, so waiting would only lengthen the outage."""
+    """The Service has already removed the pod, so waiting would only lengthen the outage."""
     assert stop_time(1, lambda _s: (UP, []), tmp_path / "log", voters=1) == 0

@@ -112,7 +112,9 @@ def test_closed_ports_admit_exactly_the_named_sources_and_the_charts_pods(policy
 @pytest.mark.parametrize("name", ["coord", "on"])
 @pytest.mark.parametrize("policy", [{"ingressFrom": SHOP}, {"egress": {"enabled": True}}])
 def test_the_charts_pods_work_in_a_namespace_that_denies_everything(policy, name):
-    """They reach each other, DNS, the Kubernetes API and an object store, but nothing else."""
+    """The pods can reach each other, DNS, the Kubernetes API and an object store, but
+    nothing else.
+    """
     network = Network(policy, name=name)
     assert {*product(["server"], PORTS), ("backup", CLIENT)} <= network.visitors()
     assert [it for it in network.ends if network.allows(it, "bootstrap", 2481)] == ["server"]
@@ -125,7 +127,7 @@ def test_the_charts_pods_work_in_a_namespace_that_denies_everything(policy, name
 
 
 def test_the_servers_reach_the_zookeeper_that_they_import():
-    """A host without a port has ZooKeeper's usual one."""
+    """A host without a port uses ZooKeeper's default port, 2181."""
     network = Network(CLOSED, base=r"bootstrap.zookeeper=a\, [::1]:2281/app:7")
     assert [it for it in (*PORTS, 1, 7) if network.allows("server", "outside", it)] == [
         CLIENT,

@@ -20,7 +20,9 @@ IDS = {"runAsUser", "runAsGroup", "fsGroup"}
 
 
 def test_a_copy_under_any_release_name_renders_the_same(tmp_path):
-    """Existing releases keep their names. A symbolic link once broke copies."""
+    """Existing releases must keep their object names. A symbolic link in the chart would break a
+    copy.
+    """
     copy = shutil.copytree(CHART, tmp_path / "coord", symlinks=True)
     assert render({}, chart=copy, release="other") == render({})
 
@@ -37,7 +39,8 @@ def test_reused_values_of_an_earlier_release_render_the_defaults(tmp_path, relea
     assert render({}, chart=copy, base=base) == render(kept, base=base)
 
 
-def test_the_alert_leaves_time_to_repair_a_pod_before_a_rollout_costs_the_quorum():
+def test_the_quorum_alert_fires_within_half_of_the_termination_grace_period():
+    """That leaves time to repair a pod before a rollout loses the quorum."""
     objects = render({})
     (alert,) = (it for it in having("alert", objects) if it["alert"] == "CoordQuorumAtRisk")
     pod = objects["StatefulSet", "coord"]["spec"]["template"]["spec"]
@@ -55,7 +58,9 @@ def test_the_alert_leaves_time_to_repair_a_pod_before_a_rollout_costs_the_quorum
         ("replicas=0", False),
     ],
 )
-def test_helm_does_not_shrink_a_cluster_whose_pods_cannot_follow(tmp_path, values, is_refused):
+def test_helm_refuses_to_shrink_a_running_cluster_unless_its_pods_are_managed(
+    tmp_path, values, is_refused
+):
     """Values stand in for the objects that Helm would look up."""
     checks = shutil.copytree(CHART, tmp_path / "coord") / "templates" / "checks.yaml"
     stand_in = r"$.Values.global.\1 | default dict "
@@ -97,7 +102,7 @@ def test_helm_does_not_shrink_a_cluster_whose_pods_cannot_follow(tmp_path, value
     ],
 )
 def test_harmful_values_are_refused_with_their_reason(values, error):
-    """Similar ones that are harmless render."""
+    """The cases without an error are similar but harmless values, which must render."""
     command = ["helm", "template", CHART, "--namespace", "prod", "--set", values]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert bool(done.returncode) == bool(error)
@@ -112,13 +117,13 @@ def test_a_global_storage_class_only_adds_a_warning(key):
     assert objects == render({})
 
 
-def test_a_backup_can_be_named_as_the_job_logs_it():
-    """That path includes the job's mount point."""
+def test_the_bootstrap_backup_path_may_include_the_backup_jobs_mount_point():
+    """The backup job logs the path in that form."""
     assert render({}, base=ALL_OBJECTS.replace("file=", "file=/backups/")) == render({})
 
 
-def test_an_internal_service_takes_an_address_and_omits_the_default_policy():
-    """Bitnami's values set that policy, which Kubernetes would reject."""
+def test_a_cluster_ip_service_accepts_an_address_and_omits_external_traffic_policy():
+    """Bitnami's values set that policy, which Kubernetes would reject for this type."""
     spec = {"type": "ClusterIP", "clusterIP": "10.0.0.9"}
     objects = render({"service": spec | {"externalTrafficPolicy": "Cluster"}})
     assert objects["Service", "coord"]["spec"] == render({})["Service", "coord"]["spec"] | spec
@@ -126,7 +131,9 @@ def test_an_internal_service_takes_an_address_and_omits_the_default_policy():
 
 @pytest.mark.parametrize("namespace", ["prod", "007"])
 def test_every_object_names_its_namespace(namespace):
-    """Kustomize does not add it to a chart's objects. A template takes that of its owner."""
+    """Kustomize does not add a namespace to a chart's objects. Nested templates inherit their
+    owner's.
+    """
     objects = render({"networkPolicy": {"allowExternal": False}}, namespace=namespace)
     named = [it["metadata"] for it in having("metadata", objects) if "namespace" in it["metadata"]]
     assert named == [it["metadata"] for it in objects.values()]
@@ -137,7 +144,7 @@ def test_every_object_names_its_namespace(namespace):
     "file", ["kubernetes/coord", "kubernetes/restore", "prometheus/podmonitor"]
 )
 def test_the_plain_manifests_name_no_namespace(file):
-    """Otherwise kubectl would refuse to apply them to another."""
+    """Otherwise kubectl would refuse to apply them to another namespace."""
     objects = list(yaml.safe_load_all((ROOT / "deploy" / f"{file}.yaml").read_text()))
     assert not any("namespace" in it["metadata"] for it in having("metadata", objects))
 
@@ -153,13 +160,12 @@ def test_the_plain_manifests_name_no_namespace(file):
     ],
 )
 def test_the_disruption_budget_has_exactly_one_limit(pdb, fields):
-    """Kubernetes rejects two, and a number in quotes."""
+    """Kubernetes rejects a budget with both limits, or with a number in quotes."""
     spec = render({"pdb": pdb})["PodDisruptionBudget", "coord"]["spec"]
     assert spec == pdb | fields | {"selector": spec["selector"]}
 
 
-def test_the_budget_and_the_policies_can_be_left_out_and_restart_no_pod():
-    """Nothing else changes."""
+def test_pdb_and_network_policy_values_change_no_other_object():
     kinds = {"PodDisruptionBudget", "NetworkPolicy"}
     rest = {key: it for key, it in render({}).items() if key[0] not in kinds}
     assert render({"pdb": {"create": False}, "networkPolicy": {"enabled": False}}) == rest
@@ -167,8 +173,8 @@ def test_the_budget_and_the_policies_can_be_left_out_and_restart_no_pod():
     assert rest.items() <= changed.items()
 
 
-def test_added_containers_follow_the_registry_and_are_restricted_by_default():
-    """The server stays the container that kubectl chooses."""
+def test_added_containers_use_the_global_registry_and_are_restricted_by_default():
+    """The server remains kubectl's default container."""
     owner = {"name": "owner", "image": "a:1", "securityContext": {"runAsUser": 0}}
     values = {"initContainers": [owner], "sidecars": [{"name": "log", "image": "b:1"}]}
     (pod,) = pods(
@@ -181,8 +187,8 @@ def test_added_containers_follow_the_registry_and_are_restricted_by_default():
     assert pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] == "coord"
 
 
-def test_every_pod_can_run_where_the_servers_do():
-    """The restore pod could neither pull its image nor reach a tainted node's volume."""
+def test_every_pod_gets_the_servers_placement_pull_secrets_and_labels():
+    """Otherwise the restore pod could neither pull its image nor reach a tainted node's volume."""
     placed = {"tolerations": [{"operator": "Exists"}], "nodeSelector": {"pool": "a"}}
     secrets = {"imagePullSecrets": [{"name": "b"}], "global": {"imagePullSecrets": ["a", "b"]}}
     objects = render(placed | secrets | {"commonLabels": {"team": "x"}})
@@ -198,7 +204,7 @@ def test_every_pod_can_run_where_the_servers_do():
 
 @pytest.mark.parametrize("registry", ["", "old.example/", "localhost:5000/", "new.example/m/"])
 def test_every_image_comes_from_the_global_registry(registry):
-    """It replaces the registry in an image's name."""
+    """global.imageRegistry replaces any registry in an image's name."""
     values = {"image": f"{registry}team/coord:1", "backup": {"rcloneImage": "rclone:1.2"}}
     objects = render(values | {"global": {"imageRegistry": "new.example/m"}})
     images = {it["image"] for it in having("image", objects)}
@@ -223,8 +229,8 @@ def test_every_variable_can_be_replaced_and_none_appears_twice():
         ({"podSecurityContext": dict.fromkeys(IDS, 1000660000)}, {1000660000}),
     ],
 )
-def test_no_pod_has_a_fixed_user(values, ids):
-    """The containers stay restricted."""
+def test_user_and_group_ids_can_be_changed_or_omitted_for_every_pod(values, ids):
+    """The containers keep their read-only root file system."""
     objects = render(values)
     contexts = [it["securityContext"] for it in having("securityContext", objects)]
     assert {it[key] for it in contexts for key in IDS & it.keys()} == ids
@@ -254,9 +260,7 @@ def test_two_releases_share_nothing():
 
 
 @pytest.mark.parametrize("text", ["true", "007", "*a, b: {{ .Values }} #'\"\\é", "a\n---\nb: c\n"])
-def test_user_text_stays_text(text):
-    """Only the text differs from what a plain word renders."""
-
+def test_special_characters_in_values_are_not_interpreted_as_yaml_or_templates(text):
     def rendered(word):
         notes = {"z": word}
         pod = {
@@ -301,7 +305,9 @@ def test_an_alias_is_an_internal_service_whose_name_the_servers_accept():
 
 
 def test_the_manuals_ca_survives_its_renewal():
-    """It keeps its key, and certificates of 90 days get the renewed CA before the old one ends."""
+    """The CA keeps its key, and 90-day certificates get the renewed CA before the old one
+    expires.
+    """
     page = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
     (manifest,) = re.findall(r"(?s)```yaml\n(apiVersion.*?)```", page)
     signer, ca, issuer = yaml.safe_load_all(manifest)
@@ -315,7 +321,9 @@ def test_the_manuals_ca_survives_its_renewal():
 
 @pytest.mark.needs("helm", "kubernetes_validate")
 def test_the_manuals_examples_take_effect_and_are_valid(tmp_path):
-    """Each text of an example appears in the objects, and their service accounts exist."""
+    """Each string of an example appears in the rendered objects, and their service
+    accounts exist.
+    """
     page = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
     base = "backup.schedule=@hourly,backup.claim=backups"
     distinct = set()
@@ -335,7 +343,7 @@ def test_the_manuals_examples_take_effect_and_are_valid(tmp_path):
 
 
 def test_the_reference_lists_exactly_the_values_of_the_schema():
-    """The schema in turn rejects a key of values.yaml that it lacks."""
+    """This also covers values.yaml, because the schema rejects unknown keys."""
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
 
     def keys(node, path):

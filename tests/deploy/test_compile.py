@@ -1,4 +1,4 @@
-"""What `make compile` compiles is there, and is written so that mypyc gets it right."""
+"""The modules that `make compile` lists exist, and avoid constructs that mypyc miscompiles."""
 
 from __future__ import annotations
 
@@ -29,16 +29,15 @@ def listed(copy: compiling.Copy) -> Iterator[tuple[str, ast.Module]]:
 @pytest.mark.parametrize(
     "copy", [compiling.PRODUCT, compiling.SIMULATOR], ids=lambda copy: copy.name
 )
-def test_the_modules_are_there(copy: compiling.Copy) -> None:
-    """Every module on the list exists, and stands there once."""
+def test_every_listed_module_exists_and_is_listed_once(copy: compiling.Copy) -> None:
     files = [file for file, _ in listed(copy)]
 
     assert len(files) == len(set(files)) > 90
 
 
 @pytest.mark.slow
-def test_what_the_simulator_changes_stays_a_source() -> None:
-    """Each name on that list is a module that would be compiled otherwise."""
+def test_modules_that_the_simulator_patches_are_not_compiled_in_its_build() -> None:
+    """The product's build does compile each of them."""
     settings = tomllib.loads((compiling.ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     kept = {
         name.replace(".", "/") + ".py" for name in settings["tool"]["coord"]["simulated"]["sources"]
@@ -49,8 +48,8 @@ def test_what_the_simulator_changes_stays_a_source() -> None:
 
 
 @pytest.mark.slow
-def test_unchanged_sources_are_not_compiled_again() -> None:
-    """Their digest is the same in every process, whatever order its sets have."""
+def test_the_source_digest_does_not_depend_on_the_hash_seed() -> None:
+    """Otherwise unchanged sources would be compiled again."""
     program = "from deploy.compile import SIMULATOR, digest; print(digest(SIMULATOR))"
 
     digests = {
@@ -98,8 +97,7 @@ def test_no_compiled_constant_is_a_fixed_tuple_of_floats() -> None:
     assert not offenders, "declare Final[tuple[float, ...]]"
 
 
-def test_the_version_says_whether_it_is_compiled() -> None:
-    """As is the rest of what runs."""
+def test_coord_version_reports_whether_the_code_is_compiled() -> None:
     told = json.loads(CliRunner().invoke(version_command, ["--json"]).stdout)
 
     assert told["compiled"] is not node.__file__.endswith(".py")

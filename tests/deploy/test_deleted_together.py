@@ -124,8 +124,10 @@ class Pods:
 @pytest.mark.slow
 @pytest.mark.parametrize("later_s", [0, 0.01, 0.1, 1, 2.9, 3, 3.1, 3.3, 6, 7.9])
 @pytest.mark.parametrize("order", [(1, 2), (3, 1)])
-def test_two_of_three_stop_one_after_the_other(order, later_s, tmp_path):
-    """Each counted on the other, also on one whose hook had already returned."""
+def test_two_deleted_pods_of_three_stop_one_after_the_other(order, later_s, tmp_path):
+    """Neither may count the other towards the quorum, even if the other's hook has already
+    returned.
+    """
     pods = Pods(tmp_path, 3, dict(zip(order, (0, later_s), strict=True)))
     assert pods.run() == 1
     assert pods.stopped_s.keys() == set(order)
@@ -147,7 +149,7 @@ def test_all_deleted_pods_stop_and_as_many_at_once_as_the_quorum_allows(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("deleted", [(2, 3), (1, 2, 3)])
-def test_a_frozen_api_that_hides_the_deletions_costs_no_quorum(deleted, tmp_path):
+def test_the_quorum_is_kept_if_a_frozen_kubernetes_api_hides_the_deletions(deleted, tmp_path):
     pods = Pods(tmp_path, 3, dict.fromkeys(deleted, 0), told="unknown", restart_s=math.inf)
     pods.addresses = lambda _service: {1, 2, 3}
     pods.run()
@@ -164,8 +166,8 @@ def test_the_others_keep_running_while_a_replacement_is_pending(deleted, tmp_pat
 
 
 @pytest.mark.parametrize("behind", [1, 3])
-def test_a_pod_that_needs_its_restart_goes_first(behind, tmp_path):
-    """In a fixed order, it could wait for a pod that waits for its repair."""
+def test_a_lagging_pod_stops_before_a_healthy_one(behind, tmp_path):
+    """In a fixed order, the lagging pod could wait for a pod that is waiting for it to recover."""
     pods = Pods(tmp_path, 3, {1: 0, 3: 0}, behind={behind})
     assert pods.run() == 1
     assert next(iter(pods.stopped_s)) == behind
@@ -173,15 +175,17 @@ def test_a_pod_that_needs_its_restart_goes_first(behind, tmp_path):
 
 
 @pytest.mark.parametrize("fault", [{"behind": {1, 2}}, {"has_links": False}])
-def test_deleting_all_pods_restarts_a_cluster_in_which_none_could_go_first(fault, tmp_path):
+def test_all_deleted_pods_stop_if_none_could_stop_without_losing_the_quorum(fault, tmp_path):
     pods = Pods(tmp_path, 3, dict.fromkeys((1, 2, 3), 0), **fault)
     pods.run()
     assert len(pods.stopped_s) == 3
 
 
 @pytest.mark.parametrize("old", [{1}, {2}, {1, 2, 3}])
-def test_pods_of_an_earlier_image_take_turns(old, tmp_path):
-    """Their servers ignore the notice, so this relies on a prompt signal."""
+def test_pods_of_an_older_image_stop_one_at_a_time(old, tmp_path):
+    """Older servers ignore the hook's ``.stopping`` file, so this relies on SIGTERM arriving
+    promptly.
+    """
     pods = Pods(tmp_path, 3, {1: 0, 2: 0}, old=old, signal_s=1)
     assert pods.run() == 1
     assert len(pods.stopped_s) == 2

@@ -1,4 +1,6 @@
-"""What deploy/ ships is accepted by the programs that it is for."""
+"""The files in deploy/: Prometheus alerts, the dashboard, Kubernetes manifests and
+systemd units.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ MANIFESTS = DEPLOY / "kubernetes" / "coord.yaml"
 UNIT = DEPLOY / "systemd" / "coord.service"
 ALERTS = DEPLOY / "prometheus" / "alerts.yml"
 STANDS_FOR = {"$__rate_interval": "1m", "$job": "coord", "$instance": ".*"}
-"""What Grafana puts in place of its variables."""
+"""The values that Grafana substitutes for its variables."""
 
 
 BAD = {
@@ -57,8 +59,8 @@ BAD = {
     "CoordBackupOld": 'coord_backup_last_success_timestamp_seconds{job="node"} -100000+0',
     "CoordAuditRecordsDropped": 'coord_audit_dropped_records_total{job="coord"} 0+1',
 }
-"""For each alert what it is about: a series, its first value and how it grows. One that
-needs several series has a test of its own."""
+"""For each alert, a series that fires it, with its first value and its growth. An alert that needs
+several series has a separate test."""
 PRESENT = (
     'up{job="coord"} 1+0',
     'coord_info{job="coord", cluster="c1"} 1+0',
@@ -90,7 +92,7 @@ GOOD = (
     'coord_tls_revoked_certificates{job="coord", namespace="other"} 0+0',
     'coord_backup_last_success_timestamp_seconds{job="node"} -86400+0',
 )
-"""The same of a cluster that is well."""
+"""The same series in a healthy cluster."""
 
 
 ALERTS_OF_CHECK = {
@@ -115,18 +117,18 @@ ALERTS_OF_CHECK = {
 
 
 def panels() -> list[dict[str, Any]]:
-    """Of the dashboard."""
+    """The dashboard's panels."""
     found: list[dict[str, Any]] = json.loads(DASHBOARD.read_text(encoding="utf-8"))["panels"]
     return found
 
 
 def queries() -> list[str]:
-    """All that the dashboard asks Prometheus."""
+    """The dashboard's Prometheus queries."""
     return [target["expr"] for panel in panels() for target in panel["targets"]]
 
 
 def accepted(*command: str) -> str:
-    """What a program printed that found no fault."""
+    """Run a command, assert that it succeeds, and return its output."""
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
     return run.stdout + run.stderr
@@ -138,14 +140,12 @@ def promtool(path: Path) -> None:
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_takes_the_alerts() -> None:
-    """As they are shipped."""
+def test_promtool_accepts_the_alert_rules() -> None:
     promtool(ALERTS)
 
 
 @pytest.mark.needs("promtool")
-def test_each_alert_sounds_for_its_cause_and_for_no_other(tmp_path: Path) -> None:
-    """After twenty minutes of it; none sounds for a cluster that is well."""
+def test_each_fault_fires_only_its_alert_and_a_healthy_cluster_fires_none(tmp_path: Path) -> None:
     assert re.findall(r"- alert: (\w+)", ALERTS.read_text(encoding="utf-8")) == list(BAD)
     causes = [([*PRESENT, series], name) for name, series in BAD.items() if series]
     tests = [_alert_test(series, name) for series, name in [*causes, (list(GOOD), None)]]
@@ -155,7 +155,7 @@ def test_each_alert_sounds_for_its_cause_and_for_no_other(tmp_path: Path) -> Non
 
 
 def test_every_check_of_doctor_has_an_alert_or_a_reason_to_have_none():
-    """Only doctor warned of a filling quota or disk, and nobody runs it at night."""
+    """``coord doctor`` is run by hand, so a problem such as a filling disk also needs an alert."""
     assert ALERTS_OF_CHECK.keys() == CHECKS.keys()
     assert {name for names in ALERTS_OF_CHECK.values() for name in names} <= BAD.keys()
 
@@ -194,8 +194,8 @@ def test_a_resource_raises_an_alert_before_it_runs_out_and_not_while_it_is_ample
 
 
 @pytest.mark.needs("promtool")
-def test_a_short_lived_certificate_is_judged_by_the_share_that_is_left(tmp_path):
-    """Neither a fresh certificate for 24 hours nor its renewal at 95% raises an alert."""
+def test_expiry_alerts_for_a_short_lived_certificate_use_the_remaining_fraction(tmp_path):
+    """A 24-hour certificate that is renewed at 95% of its lifetime raises no alert."""
 
     def case(lifetime_h, left_h, alert, whose="server"):
         labels = f'{{job="coord", certificate="{whose}"}}'
@@ -215,7 +215,7 @@ def test_a_short_lived_certificate_is_judged_by_the_share_that_is_left(tmp_path)
 
 
 @pytest.mark.needs("promtool")
-def test_a_token_is_judged_by_the_time_and_the_share_that_are_left(tmp_path):
+def test_the_token_expiry_alert_uses_the_remaining_time_and_fraction_of_lifetime(tmp_path):
     def case(lifetime_h, left_h, alerts):
         expiry = f'coord_token_expiry_timestamp_seconds{{job="coord"}} {1_200 + left_h * 3_600}+0'
         lifetime = f'coord_token_lifetime_seconds{{job="coord"}} {lifetime_h * 3_600}+0'
@@ -228,7 +228,7 @@ def test_a_token_is_judged_by_the_time_and_the_share_that_are_left(tmp_path):
 
 
 @pytest.mark.needs("promtool")
-def test_only_ready_voters_count_against_the_risk_to_the_quorum(tmp_path: Path) -> None:
+def test_the_quorum_at_risk_alert_counts_only_ready_voters(tmp_path: Path) -> None:
     """Every server is up in each case, and an observer is ready."""
 
     def case(voters, behind, alerts):
@@ -256,8 +256,10 @@ def test_only_ready_voters_count_against_the_risk_to_the_quorum(tmp_path: Path) 
 
 @pytest.mark.needs("promtool")
 @pytest.mark.parametrize("labels", ['cluster="id"', 'cluster="a", exported_cluster="id"'])
-def test_a_link_is_broken_only_while_the_server_at_its_other_end_runs(labels, tmp_path):
-    """Whether or not the targets have a `cluster` label. One restart or slow ping is no fault."""
+def test_the_broken_link_alert_fires_only_if_the_peer_is_running(labels, tmp_path):
+    """This holds with or without a `cluster` target label. One restart or slow ping fires
+    no alert.
+    """
     target = 'job="coord", instance="2"' + (', cluster="a"' if "exported" in labels else "")
 
     def case(alerts, peer=3, lost="0+0", round_trip="0.1+0", reachable="1+0"):
@@ -349,7 +351,7 @@ def test_a_healthy_cluster_hides_no_outage_of_another(label: str, tmp_path: Path
 
 
 @pytest.mark.needs("promtool")
-def test_a_job_without_targets_is_an_outage(tmp_path: Path) -> None:
+def test_a_scrape_job_without_targets_fires_the_cluster_down_alert(tmp_path: Path) -> None:
     """Prometheus may have lost its own data together with the servers."""
     file = tmp_path / "alerts_test.yml"
     tests = [_alert_test([], "CoordClusterDown")]
@@ -358,7 +360,9 @@ def test_a_job_without_targets_is_an_outage(tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("promtool")
-def test_a_backup_job_is_late_from_its_last_success_or_its_creation(tmp_path: Path) -> None:
+def test_the_old_backup_alert_measures_from_the_last_success_or_the_jobs_creation(
+    tmp_path: Path,
+) -> None:
     """A job that has never succeeded has no time of success."""
     created = 'kube_cronjob_created{cronjob="coord-backup"} '
     succeeded = 'kube_cronjob_status_last_successful_time{cronjob="coord-backup"} '
@@ -380,7 +384,7 @@ def test_a_backup_job_is_late_from_its_last_success_or_its_creation(tmp_path: Pa
 
 
 def test_the_scrape_jobs_verify_a_name_of_the_documented_certificate() -> None:
-    """They connect to pod addresses, which no certificate names."""
+    """The jobs connect to pod IP addresses, which are not in any certificate."""
     scrape = DEPLOY / "prometheus" / "kubernetes.yml"
     (job,) = yaml.safe_load(scrape.read_text(encoding="utf-8"))["scrape_configs"]
     monitor = yaml.safe_load(scrape.with_name("podmonitor.yaml").read_text(encoding="utf-8"))
@@ -393,8 +397,8 @@ def test_the_scrape_jobs_verify_a_name_of_the_documented_certificate() -> None:
 
 
 @pytest.mark.needs("promtool")
-def test_prometheus_takes_every_query_of_the_dashboard(tmp_path: Path) -> None:
-    """Each as a rule that would record it."""
+def test_promtool_accepts_every_dashboard_query(tmp_path: Path) -> None:
+    """Each query is checked as a recording rule."""
     rules = []
     for number, query in enumerate(queries()):
         for variable, value in STANDS_FOR.items():
@@ -405,16 +409,15 @@ def test_prometheus_takes_every_query_of_the_dashboard(tmp_path: Path) -> None:
     promtool(file)
 
 
-def test_the_dashboard_asks_for_metrics_that_exist() -> None:
-    """A panel about a metric that nobody tells stays empty."""
+def test_the_dashboard_queries_only_documented_metrics() -> None:
+    """A panel for a metric that is not exported stays empty."""
     page = (ROOT / "docs" / "reference" / "metrics.md").read_text(encoding="utf-8")
     asked = {name for query in queries() for name in re.findall(r"coord_[a-z_]+", query)}
     assert len(asked) > 20
     assert not {name for name in asked if f"`{name}`" not in page}
 
 
-def test_panels_do_not_cover_each_other() -> None:
-    """And fit the grid of 24 columns."""
+def test_dashboard_panels_do_not_overlap_and_fit_24_columns() -> None:
     taken: set[tuple[int, int]] = set()
     for panel in panels():
         position = panel["gridPos"]
@@ -429,16 +432,16 @@ def test_panels_do_not_cover_each_other() -> None:
 
 
 @pytest.mark.needs("kubernetes_validate")
-def test_kubernetes_takes_the_manifests() -> None:
-    """By the schemas of its API, without members that it does not know."""
+def test_the_manifests_pass_strict_kubernetes_schema_validation() -> None:
     files = [str(MANIFESTS), str(MANIFESTS.with_name("restore.yaml"))]
     accepted(sys.executable, "-m", "kubernetes_validate", "--strict", *files)
 
 
 @pytest.mark.slow
-def test_a_pod_beyond_the_founders_says_where_it_is_reached() -> None:
-    """Started as the image and the manifest do it, it could be added: it does not advertise the
-    address at which it listens, which is every one."""
+def test_a_pod_that_is_not_an_initial_member_advertises_its_dns_name() -> None:
+    """The pod listens on the wildcard address. If it advertised that, it could not be added to the
+    cluster.
+    """
     image = (ROOT / "Dockerfile").read_text(encoding="utf-8")
     manifest = MANIFESTS.read_text(encoding="utf-8")
     started = re.search(r" \$run ((?:.*\n)+?) +env:", manifest)
@@ -485,7 +488,9 @@ def test_a_pod_listens_on_its_address_families(addresses: str, host: str) -> Non
 
 
 def test_sighup_does_not_start_a_pods_kill_timer(tmp_path: Path) -> None:
-    """`timeout` starts it with any signal that it forwards. SIGTERM and the exit code do pass."""
+    """`timeout` starts its kill timer on any signal that it forwards. SIGTERM and the exit code
+    must still pass through.
+    """
     *_, servers = yaml.safe_load_all(MANIFESTS.read_text(encoding="utf-8"))
     (container,) = servers["spec"]["template"]["spec"]["containers"]
     server = tmp_path / "server.py"
@@ -508,8 +513,10 @@ def test_sighup_does_not_start_a_pods_kill_timer(tmp_path: Path) -> None:
 
 @pytest.mark.needs("systemd-analyze")
 @pytest.mark.parametrize("name", sorted(it.name for it in UNIT.parent.iterdir()))
-def test_systemd_takes_the_unit(name: str, tmp_path: Path) -> None:
-    """Every directive is one it knows; the program is another one, which is there."""
+def test_systemd_analyze_accepts_the_unit(name: str, tmp_path: Path) -> None:
+    """The coord executable is replaced by /bin/true, because systemd-analyze requires that it
+    exists.
+    """
     service = UNIT.with_name(name).with_suffix(".service")
     text = service.read_text(encoding="utf-8")
     command = {"coord": "serve", "coord-backup": "backup"}.get(service.stem, "agent")
@@ -531,8 +538,8 @@ def test_the_documented_audit_file_is_writable_under_systemd() -> None:
     assert file.parent == Path("/var/log", unit["Service"]["LogsDirectory"])
 
 
-def test_systemd_never_gives_up() -> None:
-    """A start may fail for a while, and quickly: the machine has not been given its address yet."""
+def test_the_unit_restarts_the_server_without_a_start_limit() -> None:
+    """Starts may fail in quick succession, for example until the machine gets its IP address."""
     unit = configparser.RawConfigParser(strict=False)
     unit.read(UNIT, encoding="utf-8")
 
@@ -541,8 +548,8 @@ def test_systemd_never_gives_up() -> None:
 
 
 @pytest.mark.needs("systemd-analyze")
-def test_the_unit_exposes_little() -> None:
-    """From 0, nothing, to 10."""
+def test_the_unit_has_a_low_systemd_security_exposure_score() -> None:
+    """The scale runs from 0 (no exposure) to 10."""
     told = accepted("systemd-analyze", "security", "--offline=yes", str(UNIT))
     exposure = re.search(r"exposure level for coord.service: ([0-9.]+)", told)
     assert exposure is not None

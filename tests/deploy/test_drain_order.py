@@ -1,4 +1,4 @@
-"""Which services outlive the drain at a shutdown, according to systemd's own dependency graph."""
+"""Which services stop only after coord-drain.service at shutdown, by systemd's dependency graph."""
 
 from __future__ import annotations
 
@@ -66,8 +66,10 @@ def outliving(services, default):
 
 
 @pytest.mark.parametrize("default", ["graphical.target", "multi-user.target"])
-def test_the_guides_line_orders_any_service(default):
-    """Services with After=multi-user.target stopped as their drain began."""
+def test_the_documented_ordering_makes_any_service_stop_after_the_drain(default):
+    """Without Before=coord-drain.service, a service with After=multi-user.target would stop as its
+    drain begins.
+    """
     guide = (ROOT / "docs/guide/agent.md").read_text(encoding="utf-8")
     line = re.search(r"\[Unit\]\s+(.*)", guide.partition("## Shutdown")[2])[1]
     services = [(f"{text}\n{line}", target) for text, target in ORDINARY + EXCEPTIONS]
@@ -76,6 +78,6 @@ def test_the_guides_line_orders_any_service(default):
 
 
 @pytest.mark.parametrize("default", ["graphical.target", "multi-user.target"])
-def test_an_ordinary_enabled_service_needs_no_line(default):
-    """Where the default is graphical.target, WantedBy=default.target was not enough."""
+def test_an_ordinary_enabled_service_stops_after_the_drain_by_default(default):
+    """This must include WantedBy=default.target where the default is graphical.target."""
     assert outliving(ORDINARY, default) == ORDINARY

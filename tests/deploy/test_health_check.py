@@ -17,7 +17,9 @@ DOCKERFILE = Path(__file__).parents[2] / "Dockerfile"
 
 
 @pytest.mark.parametrize(("status", "code"), [(200, 0), (503, 1)])
-async def test_it_asks_the_configured_listener_and_no_proxy(status, code):
+async def test_the_health_check_queries_the_configured_listener_and_ignores_http_proxy(
+    status, code
+):
     """Docker copies the client's proxy settings into every container."""
 
     async def readyz(_request):

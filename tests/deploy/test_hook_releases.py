@@ -1,4 +1,4 @@
-"""The chart's stop hook finds its rule in the image of another release.
+"""The chart's preStop hook can import its quorum rule from the image of another release.
 
 The hook falls back to a weaker rule if its import fails, so it would still seem to work.
 """

@@ -1,4 +1,6 @@
-"""What deploy/release.sh agrees to publish. Stand-ins for docker, helm and gh log the uploads."""
+"""The checks of deploy/release.sh before it publishes. Stubs for docker, helm and gh log
+uploads.
+"""
 
 from __future__ import annotations
 
@@ -122,7 +124,7 @@ def listing(tag="v1.2.3", *, draft=False, assets=("SHA256SUMS",)):
 
 @pytest.mark.parametrize("releases", ["[]", listing("v0.4.0"), listing(draft=True)])
 def test_only_the_tested_files_are_published(checkout, releases):
-    """Neither another release nor the draft of an interrupted run prevents it."""
+    """Neither another release nor the draft of an interrupted run prevents publishing."""
     (checkout.built / "coord-1.2.3-untested.whl").touch()
     done, (*images, index, chart, release) = checkout.publish(RELEASES=releases)
     assert done.returncode == 0, done.stderr
@@ -150,8 +152,7 @@ def test_the_tag_the_commit_and_the_files_must_agree(checkout, tag, versions, re
 
 
 @pytest.mark.parametrize("step", TESTED)
-def test_one_changed_or_untested_file_stops_everything(checkout, step):
-    """The other files are not published either."""
+def test_one_changed_or_untested_file_prevents_all_uploads(checkout, step):
     (checkout.built / TESTED[step][0]).write_text("rebuilt")
     assert "has changed" in checkout.refusal()
     (checkout.built / f"{step}.tested").unlink()
@@ -167,7 +168,9 @@ def test_one_changed_or_untested_file_stops_everything(checkout, step):
         ({"BROKEN": "gh api --paginate"}, "service unavailable"),
     ],
 )
-def test_an_unexpected_state_of_the_host_stops_everything(checkout, variables, reason):
+def test_an_unexpected_tag_registry_or_github_release_prevents_all_uploads(
+    checkout, variables, reason
+):
     """In particular, a failed lookup does not count as a missing release."""
     assert reason in checkout.refusal(**variables)
 
@@ -191,8 +194,10 @@ def test_a_rerun_finishes_a_release_and_then_changes_nothing(checkout):
         (["v1.2.3", "v2.0.0-rc1", "weekly"], ["v2.0.0"], "v1.2.3"),
     ],
 )
-def test_the_site_belongs_to_the_highest_released_version(checkout, published, drafts, newest):
-    """A patch of an older version is the latest release by date, but must not replace the site."""
+def test_newest_prints_the_highest_released_version(checkout, published, drafts, newest):
+    """A patch of an older version is the latest release by date, but must not replace the
+    website.
+    """
     releases = [{"tag_name": it, "draft": it in drafts} for it in published + drafts]
     done = checkout.run("newest", "v1.2.3", RELEASES=json.dumps(releases))
     assert (done.returncode, done.stdout) == (0, f"{newest}\n"), done.stderr
@@ -203,7 +208,7 @@ def test_a_failed_lookup_does_not_make_a_release_the_newest(checkout):
     assert (done.returncode, done.stdout) == (1, "")
 
 
-def test_the_jobs_that_may_write_wait_for_all_others_and_skip_a_rehearsal():
+def test_the_publishing_jobs_depend_on_all_others_and_run_only_on_a_push():
     """A new test job that they did not wait for could fail after the release is out."""
     workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
     jobs = workflow["jobs"]
@@ -246,7 +251,7 @@ def test_each_architecture_builds_wheels_and_an_image_under_its_own_name():
     [("x86_64", X86), ("aarch64", ARM), ("x86_64", X86.replace("manylinux_2_31", "linux"))],
 )
 def test_the_image_takes_the_wheel_for_its_python_and_processor(tmp_path, machine, wheel):
-    """Unless pip is told the wheel's platform, it refuses to look for its dependencies."""
+    """Without --platform, pip refuses to look for the wheel's dependencies."""
     script = shutil.copytree(ROOT / "deploy", tmp_path / "deploy") / "wheels.sh"
     other = X86 if wheel == ARM else ARM
     for name in (wheel, wheel.replace("cp312", "cp313"), other, PLAIN):
