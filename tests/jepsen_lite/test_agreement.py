@@ -1,6 +1,6 @@
-"""Checkers against trying everything: a few hundred of the histories that the command compares.
+"""Compares the checkers with a brute-force search on a few hundred random histories.
 
-``python -m tests.jepsen_lite.agreement`` compares 50,000 of each model.
+``python -m tests.jepsen_lite.agreement`` compares 50,000 histories of each model.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("name", SUBJECTS)
 def test_checker_agrees_with_brute_force(name: str) -> None:
-    """Legal histories are never accused; illegal ones are found, by exact checkers all of them,
-    by the others most."""
+    """No legal history is rejected. Exact checkers find every illegal history, and the others find
+    at least 30%.
+    """
     tally = agreement.Tally()
     for seed in range(200):
         agreement.compare(name, seed, tally)
@@ -27,7 +28,6 @@ def test_checker_agrees_with_brute_force(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", SUBJECTS)
-def test_honest_service_is_not_accused(name: str) -> None:
-    """Longer histories of a service that does what it should."""
+def test_longer_histories_of_a_correct_service_have_no_violation(name: str) -> None:
     for seed in range(60):
         agreement.spare_honest(name, seed)

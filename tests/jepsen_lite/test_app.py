@@ -1,4 +1,7 @@
-"""``jepsen-lite run --app`` with the guide's service and the examples, on a real server."""
+"""``jepsen-lite run --app`` with the guide's service and the examples, on a real server.
+
+A "copy" is one process of the program under test.
+"""
 
 from __future__ import annotations
 
@@ -75,9 +78,7 @@ def run(tmp_path, monkeypatch, capsys):
     return run
 
 
-def test_the_guide_tests_the_tutorials_service():
-    """The functions differ only in the ``with`` blocks that report."""
-
+def test_the_guides_service_equals_the_tutorials_except_for_reporting():
     class WithoutReports(ast.NodeTransformer):
         def visit_With(self, node):
             return self.generic_visit(node).body
@@ -97,8 +98,7 @@ def test_the_guide_tests_the_tutorials_service():
         ('report() {\n        echo "$JEPSEN_LITE_COPY $1', "http_leader.sh"),
     ],
 )
-def test_the_guide_quotes_the_examples(start, name):
-    """The tests below run them."""
+def test_the_guides_snippets_match_the_example_files(start, name):
     guide = (ROOT / "docs/operations/jepsen-lite.md").read_text(encoding="utf-8")
     block = re.search(rf"\n\n(    {re.escape(start)}.*?\n)\n(?!    )", guide, re.DOTALL)[1]
     source = (EXAMPLES / name).read_text(encoding="utf-8")
@@ -116,8 +116,10 @@ def test_the_guide_quotes_the_examples(start, name):
     ],
 )
 def test_a_correct_service_has_its_stale_write_refused(run, command, faults):
-    """The pause makes it overlap, and the first sentence says that this is unavoidable."""
-    # The session must outlast the takeover.
+    """The pause makes two copies overlap. The verdict is valid, and its first sentence attributes
+    the overlap to the pause.
+    """
+    # The session timeout must be longer than the takeover.
     output = run(command, faults, "--require-fencing", session_s=10)
     assert re.match(REFUSED, output), output
 
@@ -135,20 +137,24 @@ def test_a_correct_service_has_its_stale_write_refused(run, command, faults):
     ],
 )
 def test_a_missing_guard_is_found(run, command, guard, instead):
-    """A cancellation, an expired session or ``coord elect`` could each hide it."""
+    """A cancellation, an expired session or ``coord elect`` could each prevent the stale write and
+    so hide the bug.
+    """
     edit(re.search(r"\w+\.(py|sh)", command)[0], guard, instead)
     output = run(command, "app-pause", session_s=10)
     assert re.match(STALE, output), output
 
 
-def test_a_kazoo_leader_that_waits_for_lost_is_invalid(run):
-    """It reports nothing while it is cut off, and is found all the same."""
+def test_a_kazoo_leader_that_ignores_suspended_is_invalid(run):
+    """The bug is found although the leader reports nothing during the partition."""
     output = run("python kazoo_mistake.py", "app-partition", session_s=3)
     assert re.match("INVALID: .*during app-partition.*prevented.*SUSPENDED", output), output
 
 
-def test_a_leader_whose_session_fences_its_writes_is_not_blamed(run):
-    """It exits without a refusal, so only the option keeps it from being valid."""
+def test_a_leader_fenced_only_by_its_session_is_unknown_with_require_fencing(run):
+    """The leader exits without reporting a refused write. Without the option, the run would be
+    valid.
+    """
     output = run("python by_hand.py correct", "app-pause", "--require-fencing", session_s=4)
     start = "UNKNOWN: (Fencing|The machine stalled .* why fencing)"
     assert re.match(f"{start} was not tested: a stale write was tried", output), output
@@ -156,7 +162,7 @@ def test_a_leader_whose_session_fences_its_writes_is_not_blamed(run):
 
 
 def test_the_verdict_says_that_ptrace_was_denied(run, monkeypatch):
-    """Otherwise its advice would be to change the program."""
+    """Otherwise the verdict would advise changing the program."""
     monkeypatch.setattr(threads, "writer_held", lambda *_: contextlib.nullcontext(False))
     output = run("python by_hand.py correct", "app-pause", session_s=4)
     assert re.match("VALID: Fencing was not tested: .*needs ptrace", output), output
@@ -176,8 +182,8 @@ def test_an_exit_on_expiry_does_not_fence_another_resource(run):
         pytest.param("correct", "VALID: Fencing was not tested", marks=pytest.mark.exhaustive),
     ],
 )
-def test_standbys_are_restarted(run, form, expected):
-    """Their znodes vanish only when their old sessions expire."""
+def test_app_standby_finds_a_copy_that_leads_before_it_is_first_in_the_queue(run, form, expected):
+    """The znodes of restarted standbys vanish only when their old sessions expire."""
     output = run(f"python by_hand.py {form}", "app-standby", "--copies=3")
     assert re.match(expected, output), output
 
@@ -196,8 +202,7 @@ def no_takeover(monkeypatch):
 
 
 @pytest.mark.usefixtures("no_takeover")
-def test_the_faults_go_on_after_a_missed_takeover(run, tmp_path):
-    """The run used to end there."""
+def test_fault_injection_continues_after_a_missed_takeover(run, tmp_path):
     output = run("python by_hand.py persistent", "app-partition,app-kill")
     faults = history_file.read(*tmp_path.glob("*/history.jsonl")).faults
     assert [it.name for it in faults if not it.verified] == ["app-partition", "app-kill"], output
@@ -205,14 +210,14 @@ def test_the_faults_go_on_after_a_missed_takeover(run, tmp_path):
 
 @pytest.mark.exhaustive
 def test_an_inconclusive_fault_does_not_hide_the_next(run):
-    """Nobody takes over in the partition, and only the kill shows that this is a mistake."""
+    """No copy takes over during the partition, and only the kill shows that this is a bug."""
     output = run("python by_hand.py persistent", "app-partition,app-kill", "--app-timeout=10")
     assert re.match("INVALID: .*no copy had worked", output), output
 
 
 @pytest.mark.usefixtures("no_takeover")
-def test_a_long_session_is_not_taken_for_a_lock_that_is_never_released(run):
-    """An early warning and the verdict each say once how long to wait."""
+def test_a_session_longer_than_app_timeout_is_unknown_and_not_invalid(run):
+    """An early warning and the verdict each suggest a longer --app-timeout once."""
     edit("by_hand.py", "timeout=10", "timeout=600")
     output = run("python by_hand.py correct", "app-kill", session_s=600)
     assert re.match("UNKNOWN: .*--app-timeout 1800", output), output
@@ -221,15 +226,15 @@ def test_a_long_session_is_not_taken_for_a_lock_that_is_never_released(run):
 
 @needs_curl
 @pytest.mark.usefixtures("no_takeover")
-def test_a_long_http_session_is_not_taken_for_a_lock_that_is_never_released(run):
+def test_an_http_session_longer_than_app_timeout_is_unknown_and_not_invalid(run):
     edit("http_leader.sh", "10000", "600000")
     output = run(HTTP, "app-kill", session_s=600)
     assert re.match("UNKNOWN: .*--app-timeout 1800", output), output
 
 
 @needs_curl
-def test_an_http_leader_that_its_session_fences_is_not_blamed(run):
-    """It would be if the pause deleted its lock and left its session open."""
+def test_an_http_leader_fenced_only_by_its_session_is_valid(run):
+    """The run would be invalid if app-pause deleted the leader's lock and left its session open."""
     edit("http_leader.sh", '?$fence"', '" \'{}\' -H "$session"')
     edit("http_leader.sh", """ '{"value": "done"}'""", "")
     edit("http_leader.sh", "412)", "410)")
@@ -238,13 +243,13 @@ def test_an_http_leader_that_its_session_fences_is_not_blamed(run):
 
 
 @pytest.mark.usefixtures("no_takeover")
-def test_a_long_ttl_is_not_taken_for_a_lock_that_is_never_released(run):
+def test_a_ttl_longer_than_app_timeout_is_unknown_and_not_invalid(run):
     output = run("python lease.py ttl 600", "app-kill")
     assert re.match("(?s)UNKNOWN: .*--app-timeout 1800", output), output
 
 
-def test_a_long_lease_is_not_taken_for_a_lock_that_is_never_released(run):
-    """It outlives its holder for longer than --app-timeout, and the servers cannot see that."""
+def test_a_lease_longer_than_app_timeout_is_unknown_and_not_invalid(run):
+    """The program implements the lease itself, so the servers cannot report its duration."""
     output = run("python lease.py age 30", "app-kill", "--app-timeout=10")
     assert re.match("(?s)UNKNOWN: .*the work resumed more than 10 s after", output), output
 
@@ -258,15 +263,15 @@ def test_a_long_lease_is_not_taken_for_a_lock_that_is_never_released(run):
         pytest.param("correct", "", REFUSED, marks=[pytest.mark.exhaustive, needs_ptrace]),
     ],
 )
-def test_a_curator_service_gets_its_verdict(run, form, faults, expected):
-    """Curator found the servers' addresses in /zookeeper/config, and escaped every partition."""
+def test_correct_and_buggy_curator_services_get_the_expected_verdicts(run, form, faults, expected):
+    """Curator must not bypass a partition through the servers' addresses in /zookeeper/config."""
     jars = debian_jars("zookeeper", "curator-recipes")
     subprocess.run(["javac", "-cp", jars, "Latch.java"], check=True)
     output = run(f"java {' '.join(QUICK_START)} -cp .:{jars} Latch {form}", faults, session_s=10)
     assert re.match(expected, output), output
 
 
-def test_a_forgotten_child_is_invalid(run):
+def test_a_child_process_left_running_after_sigterm_is_invalid(run):
     """The parent ends its work and exits properly, and the child reports nothing."""
     edit("sql_leader.py", "as work:\n", "as work:\n        os.system('sleep 600 &')\n")
     output = run("EXAMPLE=1 python sql_leader.py", "app-term")
@@ -294,15 +299,13 @@ def test_a_job_that_a_reelected_leader_does_not_restart_is_unknown(run):
 
 
 def test_a_program_that_never_starts_is_unknown(run):
-    """Its output says why."""
     output = run("./no-such-program", "app-kill")
     assert re.match("UNKNOWN: .*keeps exiting", output), output
     assert "status 127" in output
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
-def test_no_copy_survives_the_run(tmp_path, number):
-    """This holds even if jepsen-lite has no chance to clean up."""
+def test_no_copy_keeps_running_after_jepsen_lite_is_terminated_or_killed(tmp_path, number):
     pids = tmp_path / "pids"
     pids.touch()
     program = "sleep 1; sleep 600 & echo $! >> pids; wait"

@@ -1,4 +1,7 @@
-"""From a program's reports to a verdict, without a cluster."""
+"""How ``--app`` turns a program's reports into a verdict, without a cluster.
+
+A "copy" is one process of the program under test.
+"""
 
 from __future__ import annotations
 
@@ -96,8 +99,8 @@ def test_a_history_is_invalid_exactly_if_a_takeover_went_wrong(correct, wrong, c
     assert check(history).verdict is (Verdict.INVALID if wrong else Verdict.VALID)
 
 
-def test_a_paused_leader_counts_as_no_leader():
-    """It has not reported an end, but it does no work."""
+def test_time_with_a_paused_leader_counts_as_time_without_a_leader():
+    """The leader has not reported the end of its work, but it does no work."""
     figures = check(history_of(["old pause, new start, new begin, old resume, old end"])).figures
     assert (figures["longest_without_leader_s"], figures["excused_overlaps"]) == (2, 1)
 
@@ -127,8 +130,10 @@ def test_a_paused_leader_counts_as_no_leader():
         ("old end, new begin, new pause, new resume, old idle", "unknown", "raise --app-timeout"),
     ],
 )
-def test_the_verdict_says_what_was_shown(takeover, verdict, text):
-    """It claims no refusal that was not reported, and blames no copy that may be innocent."""
+def test_each_takeover_gets_the_expected_verdict_and_explanation(takeover, verdict, text):
+    """The verdict claims no refusal that was not reported, and is not "invalid" if the copy may be
+    correct.
+    """
     judgement = check(history_of([takeover]))
     assert judgement.verdict.value == verdict
     findings = judgement.findings
@@ -144,8 +149,10 @@ def test_the_verdict_says_what_was_shown(takeover, verdict, text):
         (HELD + "old refused, old end", "Copies overlapped only"),
     ],
 )
-def test_a_stall_comes_first_if_it_can_explain_untested_fencing(takeover, start):
-    """A correct Python program on a busy machine was told to call Thread.interrupted()."""
+def test_a_machine_stall_is_reported_first_if_it_may_explain_untested_fencing(takeover, start):
+    """Otherwise a correct Python program on a busy machine would get advice about Java's
+    Thread.interrupted().
+    """
     text = conclusion(check(history_of([f"new stall, {takeover}"])).to_json())
     assert text.startswith(start)
     assert ("less load" in text) == ("stalled" in start)
@@ -153,8 +160,8 @@ def test_a_stall_comes_first_if_it_can_explain_untested_fencing(takeover, start)
 
 
 @pytest.mark.parametrize("stall", ["", "new stall, "])
-def test_an_unanswered_stale_write_names_the_session_timeout(stall):
-    """A client with a short session gives up before the refusal arrives."""
+def test_the_conclusion_for_an_unanswered_stale_write_mentions_the_session_timeout(stall):
+    """A client with a short session times out before the refusal arrives."""
     judgement = check(history_of([f"{stall}{HELD}old failed, old end"]))
     assert "session timeout" in conclusion(judgement.to_json())
 
@@ -176,8 +183,10 @@ def reports(tmp_path):
         yield Reports(tmp_path / "reports" / "reports.txt", 2, Recorder(writer), Monitor())
 
 
-def test_exclusive_work_reports_only_under_test(reports, monkeypatch):
-    """Any name survives, and only an accepted write is reported as an effect."""
+def test_exclusive_work_writes_reports_only_under_jepsen_lite(reports, monkeypatch):
+    """A name with special characters is preserved, and only an accepted write is reported as an
+    effect.
+    """
 
     def program():
         with ExclusiveWork("a b\n%", 7) as work:
@@ -203,7 +212,7 @@ def test_exclusive_work_reports_only_under_test(reports, monkeypatch):
     assert (work.begin.process, work.begin.key, work.begin.value) == ("copy 2", "a b\n%", 7)
 
 
-def test_jepsen_lite_0_5_gets_only_the_reports_that_it_knows(tmp_path, monkeypatch):
+def test_jepsen_lite_0_5_gets_only_the_report_types_that_it_supports(tmp_path, monkeypatch):
     """A program may have a newer client than the tool that tests it."""
     path = tmp_path / "reports.txt"
     path.write_text("# COPY[:PID] begin|end|attempt|effect NAME [INTEGER_TOKEN]\n")
@@ -230,8 +239,7 @@ def test_jepsen_lite_0_5_gets_only_the_reports_that_it_knows(tmp_path, monkeypat
         ("wb", b"1 begin x\n", "overwrote"),
     ],
 )
-def test_a_lost_report_makes_the_run_unknown(reports, mode, text, reason):
-    """It is neither ignored nor taken for an overlap."""
+def test_a_malformed_or_overwritten_report_makes_the_verdict_unknown(reports, mode, text, reason):
     with reports.path.open(mode) as file:
         file.write(text)
     reports.finish()
@@ -274,7 +282,9 @@ WRITERS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("form", WRITERS)
-def test_a_held_copy_has_not_made_its_write(reports, tmp_path, monkeypatch, form):
+def test_hold_at_write_pauses_a_copy_between_its_attempt_report_and_the_write(
+    reports, tmp_path, monkeypatch, form
+):
     """The write follows its attempt within microseconds, which no poll could catch."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "writes").touch()
@@ -294,8 +304,12 @@ def test_a_held_copy_has_not_made_its_write(reports, tmp_path, monkeypatch, form
 @pytest.mark.needs("ptrace")
 @pytest.mark.parametrize("form", WRITERS)
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_held_thread_is_released(reports, tmp_path, monkeypatch, form, is_killed):
-    """Its stop is not taken for an exit, and its death does not keep the copy from restarting."""
+def test_a_writer_thread_stopped_by_ptrace_is_released_afterwards(
+    reports, tmp_path, monkeypatch, form, is_killed
+):
+    """The ptrace stop does not count as an exit. If the copy is killed meanwhile, it is still
+    restarted.
+    """
     monkeypatch.chdir(tmp_path)
     copy, writes = Copy(1, WRITERS[form], reports, tmp_path), reports.monitor.writes
 
@@ -318,7 +332,7 @@ def test_a_held_thread_is_released(reports, tmp_path, monkeypatch, form, is_kill
 
 
 @pytest.mark.slow
-def test_aiming_keeps_no_descriptor_for_an_ended_thread(reports, tmp_path):
+def test_hold_at_write_leaks_no_descriptors_for_threads_that_have_ended(reports, tmp_path):
     """A program may start a thread for each write, and none of those can be held."""
     program = f"""exec {sys.executable} -c 'if True:
         import threading, coord_client
@@ -365,7 +379,7 @@ def test_aiming_keeps_no_descriptor_for_an_ended_thread(reports, tmp_path):
     ],
 )
 def test_sleeping_and_computing_are_not_stalls(state, ran_s, waited_s, is_stalled):
-    """That holds even for a computation that gets little of a busy machine."""
+    """This holds even for a computation that gets little CPU time on a busy machine."""
     before, after = stalls.Thread(state, 0, 0), stalls.Thread(state, ran_s, waited_s)
     assert stalls.is_stalled({1: before}, {1: after}, 1.0) is is_stalled
 
@@ -384,7 +398,7 @@ def test_a_process_that_is_stopped_from_outside_is_stalled():
 
 
 def test_runs_that_start_together_get_different_directories(tmp_path):
-    """Their names have only the second."""
+    """The timestamp in a directory's name has a resolution of one second."""
     with ThreadPoolExecutor(8) as pool:
         made = set(pool.map(make_directory, [tmp_path / "runs" / "run"] * 8))
     assert len(made) == 8
@@ -392,21 +406,23 @@ def test_runs_that_start_together_get_different_directories(tmp_path):
 
 
 @pytest.mark.parametrize("make", [Path.touch, lambda path: path.symlink_to("missing")])
-def test_an_unusable_directory_for_results_names_the_option(tmp_path, capsys, make):
-    """Unlike a lack of permission, these also stop root."""
+def test_the_error_for_an_unusable_results_directory_names_the_out_option(tmp_path, capsys, make):
+    """The test uses a file and a dangling link, because a lack of permission would not
+    stop root.
+    """
     make(tmp_path / "runs")
     assert cli.main(["run", "--app=true", f"--out={tmp_path / 'runs'}"]) == cli.NOT_STARTED
     assert "--out" in capsys.readouterr().err
 
 
-def test_a_program_without_tokens_is_told_not_to_require_fencing():
+def test_the_advice_for_a_program_without_tokens_is_to_omit_require_fencing():
     """Nothing else could make its run valid."""
     judgement = {"figures": {"excused_overlaps": 0}, "reasons": []}
     assert "omit --require-fencing" in conclusion(judgement)
 
 
-def test_results_avoid_the_directory_of_another_user(monkeypatch):
-    """A run with sudo leaves one that only root may write to."""
+def test_results_go_to_a_per_user_directory_if_the_default_is_not_writable(monkeypatch):
+    """A run with sudo leaves a directory that only root may write to."""
     monkeypatch.setattr(os, "access", lambda _, mode: mode != os.W_OK)
     options = cli.parser().parse_args(["matrix"])
     assert options.out == options.ledger.parent == Path(f"jepsen-runs-{os.getuid()}")
@@ -461,7 +477,9 @@ def test_sigterm_reaches_the_program_and_not_its_child(tmp_path, monkeypatch, co
         ("while [ ! -e elected ]; do sleep 0.1; done; report; sleep 600 & wait", ["overlap"]),
     ],
 )
-def test_only_a_child_of_the_work_must_end_with_it(reports, tmp_path, monkeypatch, program, rules):
+def test_a_leftover_child_is_an_overlap_only_if_it_started_during_the_work(
+    reports, tmp_path, monkeypatch, program, rules
+):
     """The program dies of SIGTERM without a report, and has not given its PID."""
     monkeypatch.chdir(tmp_path)
     start = "trap exit TERM; report() { echo 1 begin job >> $JEPSEN_LITE_REPORTS; }; "
@@ -516,6 +534,5 @@ def test_a_wrapped_program_ends_with_its_supervisor(tmp_path, wrapper):
     ],
 )
 def test_usage_errors(arguments, message, capsys):
-    """They are reported before anything is started."""
     assert cli.main(["run", *arguments.split()]) == 2
     assert message in capsys.readouterr().err

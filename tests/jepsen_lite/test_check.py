@@ -59,7 +59,9 @@ def _register(*results: int) -> History:
         (set(), 2, '{"process": 2, "f": "write", "key": "x", "value": 2', 3),
     ],
 )
-def test_no_verdict_rests_on_a_missing_part(tmp_path, incomplete, result, ending, status):
+def test_the_verdict_is_unknown_if_a_missing_part_of_the_history_could_change_it(
+    tmp_path, incomplete, result, ending, status
+):
     """A read of 2 is a violation only if no write can be missing."""
     history = _register(result)
     history.incomplete = incomplete
@@ -70,7 +72,7 @@ def test_no_verdict_rests_on_a_missing_part(tmp_path, incomplete, result, ending
 
 
 def test_exit_code_is_the_verdict(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """0 valid, 1 invalid, 3 unknown; what was found is said in words."""
+    """The exit code is 0 for valid, 1 for invalid and 3 for unknown."""
     assert cli.main(["check", _file(tmp_path, _register(1))]) == 0
     assert "VALID" in capsys.readouterr().out
 
@@ -91,8 +93,12 @@ def test_exit_code_is_the_verdict(tmp_path: Path, capsys: pytest.CaptureFixture[
         ("0-1 write 1; 2-3 write 1; 4-5 read -> 1", "1", 3),
     ],
 )
-def test_one_exact_checker_decides_a_register_history(tmp_path, ops, limit, code):
-    """The search gives up at its limit, and ``zones`` at a value that is written twice."""
+def test_a_register_history_gets_a_verdict_if_either_exact_checker_can_decide(
+    tmp_path, ops, limit, code
+):
+    """The linearizability search stops at --search-limit, and ``zones`` cannot handle a value that
+    is written twice.
+    """
     assert cli.main(["check", _noted(tmp_path, "register", ops), "--search-limit", limit]) == code
 
 
@@ -114,21 +120,21 @@ def test_the_suggested_search_limit_overrides_that_of_the_run(tmp_path, capsys, 
     assert cli.main([*advised, file]) == 0
 
 
-def test_nothing_is_not_valid(tmp_path: Path) -> None:
-    """An empty history proves nothing."""
+def test_an_empty_history_is_unknown(tmp_path: Path) -> None:
     assert cli.main(["check", _file(tmp_path, History(model="register"))]) == 3
 
 
-def test_interrupted_history_is_not_valid(tmp_path: Path) -> None:
-    """Its missing end may hold anything."""
+def test_a_truncated_history_is_unknown(tmp_path: Path) -> None:
+    """The missing part may contain a violation."""
     path = Path(_file(tmp_path, _register(1, 1)))
     path.write_text(path.read_text()[:-5])
 
     assert cli.main(["check", str(path)]) == 3
 
 
-def test_json_for_scripts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Verdict, rules and operations as data."""
+def test_json_output_has_the_verdict_rule_and_operations(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     cli.main(["check", "--json", "--checker", "zones", _file(tmp_path, _register(7))])
 
     said = json.loads(capsys.readouterr().out)
@@ -141,7 +147,9 @@ def test_json_for_scripts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) ->
 @pytest.mark.slow
 @pytest.mark.parametrize("model", sorted(MODELS.keys() - {"order"}))
 def test_unknown_operation_is_refused(tmp_path, capsys, model):
-    """By check and report with its line; the library reports unknown."""
+    """``check`` and ``report`` exit with 2 and name the line. ``run_checkers`` returns
+    "unknown".
+    """
     history = History(model=model)
     history.add(Op(0, "swap", "x", 1, 0, 5, Outcome.OK, 2))
 
@@ -195,7 +203,7 @@ def test_files_saved_on_windows(tmp_path, encoding):
         assert read(path, form) == expected
 
 
-def test_failed_operations_alone_are_not_valid(tmp_path):
+def test_a_history_with_only_failed_operations_is_unknown(tmp_path):
     """Unanswered calls do not count as successes, and the report agrees with check."""
     history = History(model="queue", calls=[Call(1, 1, "set", [], 0)])
     history.add(Op(0, "enqueue", None, 1, 0, 1, Outcome.FAIL))
@@ -251,8 +259,8 @@ def test_damaged_log_event_is_refused():
         from_porcupine((PORCUPINE % ":fail").splitlines(keepends=True))
 
 
-def test_models_name_checkers() -> None:
-    """Every model has judges, and every judge has a model or joins where there is a log."""
+def test_every_checker_except_order_belongs_to_a_model() -> None:
+    """The order checker is added for any history that has a log."""
     named = {name for names in MODELS.values() for name in names} | {"order"}
     assert named == CHECKERS.keys()
 
@@ -265,14 +273,13 @@ def test_models_name_checkers() -> None:
         pytest.param(["--format", "knossos", "h.edn"], "never closed", id="edn"),
     ],
 )
-def test_wrong_usage(
+def test_a_file_that_cannot_be_checked_exits_with_2_and_an_error_message(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     arguments: list[str],
     complaint: str,
 ) -> None:
-    """Files that cannot be judged end with code 2 and a sentence."""
     monkeypatch.chdir(tmp_path)
     _file(tmp_path, History(model="nonsense"))
     (tmp_path / "h.edn").write_text("[{:process 0")
@@ -284,7 +291,9 @@ def test_wrong_usage(
 @pytest.mark.parametrize(
     ("value", "code"), [("1", 0), ("2", 0), ("3", 1), ("nil", 1)], ids=["old", "new", "bad", "nil"]
 )
-def test_knossos_registers(tmp_path: Path, value: str, code: int) -> None:
+def test_a_register_history_in_knossos_format_is_checked(
+    tmp_path: Path, value: str, code: int
+) -> None:
     """EDN events become operations; an unanswered compare-and-set may or may not have happened."""
     path = tmp_path / "h.edn"
     path.write_text(KNOSSOS % value)
@@ -298,8 +307,12 @@ def test_knossos_registers(tmp_path: Path, value: str, code: int) -> None:
     [(":ok\t:cas\t[1 3]", 0), (":fail\t:cas\t[1 3]", 1), (":info\t:cas\t:timed-out", 0)],
     ids=["ok", "refused", "unanswered"],
 )
-def test_porcupine_registers(tmp_path: Path, end: str, code: int) -> None:
-    """Log lines become operations; there a refused compare says what was not there."""
+def test_a_register_history_in_porcupine_format_is_checked(
+    tmp_path: Path, end: str, code: int
+) -> None:
+    """In this format, a failed compare-and-set means that the register did not have the expected
+    value.
+    """
     path = tmp_path / "h.log"
     path.write_text(PORCUPINE % end)
 
@@ -320,8 +333,7 @@ def test_porcupine_registers(tmp_path: Path, end: str, code: int) -> None:
     ],
     ids=["end-alone", "no-event", "closing", "deep", "type", "twice", "mismatch", "odd"],
 )
-def test_edn_that_is_no_history(text: str) -> None:
-    """It is refused, whatever is wrong with it."""
+def test_malformed_edn_histories_are_rejected_with_the_line_number(text: str) -> None:
     with pytest.raises(HistoryError, match="line 1: "):
         from_knossos([text])
 

@@ -1,4 +1,7 @@
-"""What counts as a refusal and what as a doubt: a wrong refusal makes every checker unsound."""
+"""Classifying client errors as refused (certainly not applied) or in doubt.
+
+An operation that is wrongly recorded as refused makes every checker unsound.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ from jepsen_lite.workloads import Worker
 
 
 def lost(*, definite: bool) -> errors.CoordError:
-    """The end of a session, with or without the fate of the write being known."""
+    """A session expiry, with or without certainty that the write was not applied."""
     error = errors.SessionExpiredError("session 5 has ended")
     error.definite = definite
     return error
@@ -59,8 +62,9 @@ def lost(*, definite: bool) -> errors.CoordError:
         (lost(definite=True), UnavailableError),
     ],
 )
-def test_errors_of_the_native_client(error: errors.CoordError, kind: type[StoreError]) -> None:
-    """Refused only what the library is sure of."""
+def test_only_definite_errors_of_the_native_client_count_as_refused(
+    error: errors.CoordError, kind: type[StoreError]
+) -> None:
     found = native.translated(error)
     assert type(found) is kind
     assert isinstance(found, RefusedError) == error.definite
@@ -68,8 +72,7 @@ def test_errors_of_the_native_client(error: errors.CoordError, kind: type[StoreE
 
 
 @pytest.mark.needs("kazoo")
-def test_errors_of_kazoo() -> None:
-    """Refused only what the server decided; a lost connection leaves everything open."""
+def test_kazoo_server_errors_count_as_refused_and_connection_errors_as_in_doubt() -> None:
     from kazoo import exceptions as kazoo
 
     from jepsen_lite.clients import wire
@@ -89,7 +92,7 @@ def test_errors_of_kazoo() -> None:
 
 
 class NoStore(Store):
-    """A store that is never asked."""
+    """A store whose operations are never called."""
 
     kind = "none"
 
@@ -125,7 +128,7 @@ class NoStore(Store):
 
 
 async def recorded(path: Path, *endings: Answer | Exception) -> tuple[History, list[Op], Recorder]:
-    """One worker whose operations end so, one after another."""
+    """Record one worker's operations, which return or raise ``endings`` in order."""
     with history_file.Writer(path, History("w", "register")) as writer:
         recorder = Recorder(writer)
 
@@ -145,8 +148,10 @@ async def recorded(path: Path, *endings: Answer | Exception) -> tuple[History, l
     return history_file.read(path), ops, recorder
 
 
-async def test_how_operations_end(tmp_path: Path) -> None:
-    """Answers, refusals and doubts; after a doubt the worker is another process."""
+async def test_replies_refusals_and_in_doubt_errors_are_recorded_as_ok_fail_and_info(
+    tmp_path: Path,
+) -> None:
+    """After an in-doubt operation, the worker continues under a new process id."""
     history, ops, recorder = await recorded(
         tmp_path / "h",
         Answer("x", 12),
@@ -167,14 +172,16 @@ async def test_how_operations_end(tmp_path: Path) -> None:
     assert counts.longest_gap_ns == ops[3].complete_ns - ops[0].complete_ns
 
 
-async def test_a_fault_of_the_harness_is_not_an_outcome(tmp_path: Path) -> None:
-    """It ends the run: nothing may be concluded from it."""
+async def test_an_unexpected_exception_propagates_instead_of_being_recorded(tmp_path: Path) -> None:
+    """A bug in the harness must end the run, because it shows nothing about the service."""
     with pytest.raises(ZeroDivisionError):
         await recorded(tmp_path / "h", ZeroDivisionError())
 
 
-async def test_what_ends_a_session_is_noted_under_it(tmp_path: Path) -> None:
-    """The store has none any more when the close is over; without it nobody knows who closed."""
+async def test_a_close_is_recorded_with_the_id_of_the_session_that_it_closed(
+    tmp_path: Path,
+) -> None:
+    """The store's session id is already 0 when the close returns."""
 
     class Closing(NoStore):
         session = 7
@@ -195,10 +202,12 @@ async def test_what_ends_a_session_is_noted_under_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("is_answered", [False, True])
-async def test_a_session_has_ended_only_if_the_service_says_so(
+async def test_end_session_is_in_doubt_unless_the_server_replies_to_the_close(
     tmp_path: Path, is_answered: bool
 ) -> None:
-    """The library's close never raises; taken for an end, an unanswered one accuses the service."""
+    """The library's close never raises. Recording an unanswered close as successful would report a
+    false violation.
+    """
     with history_file.Writer(tmp_path / "h", History()) as writer:
         store = native.NativeStore(
             "127.0.0.1:1", writer, session_timeout_s=4.0, request_timeout_s=2.0
@@ -214,7 +223,9 @@ async def test_a_session_has_ended_only_if_the_service_says_so(
                 await store.end_session()
 
 
-async def test_only_an_operation_that_a_server_answered_names_one(tmp_path: Path) -> None:
+async def test_an_operation_records_a_server_only_if_that_server_answered_it(
+    tmp_path: Path,
+) -> None:
     """A read from a cache must not be blamed on the server of an earlier request."""
     store = NoStore()
 

@@ -1,4 +1,4 @@
-"""The clock that is moved: what it shows, and that its monotonic time never goes back."""
+"""MovableClock, which injects clock faults. Its monotonic time never goes back."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jepsen_lite.servers.control import ClockControl
 
 
 class Machine:
-    """The machine's clock, in the test's hand."""
+    """A system clock that the test controls."""
 
     def __init__(self) -> None:
         self.now_ms = 1_000
@@ -28,14 +28,14 @@ class Machine:
 
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
-    """What clocks made from now on stand on."""
+    """The system clock of every MovableClock that the test creates."""
     made = Machine()
     monkeypatch.setattr(clocks, "SystemClock", lambda: made)
     return made
 
 
-def test_it_drifts_jumps_and_stands_still(machine: Machine) -> None:
-    """A change of pace starts from what the clock shows, not from what is right."""
+def test_the_clock_can_drift_jump_forward_and_freeze(machine: Machine) -> None:
+    """A change of rate continues from the clock's current reading, not from the real time."""
     clock = MovableClock()
     assert clock.monotonic_ms() == 1_000
     machine.now_ms += 100
@@ -53,8 +53,7 @@ def test_it_drifts_jumps_and_stands_still(machine: Machine) -> None:
     assert clock.monotonic_ms() == 2_010
 
 
-def test_the_wall_clock_goes_both_ways_and_the_other_does_not(machine: Machine) -> None:
-    """No change takes monotonic time back."""
+def test_the_wall_clock_can_be_set_back_but_the_monotonic_clock_cannot(machine: Machine) -> None:
     clock = MovableClock()
     clock.move(wall_ms=-5_000)
     assert clock.wall_ms() == machine.wall_ms() - 5_000
@@ -75,8 +74,9 @@ def ask(path: Path, request: bytes) -> dict[str, object]:
         return answer
 
 
-def test_it_is_moved_over_a_socket(tmp_path: Path, machine: Machine) -> None:
-    """Each request is answered by what the clock shows; nonsense by what is wrong with it."""
+def test_the_control_socket_moves_the_clock_and_rejects_invalid_requests(
+    tmp_path: Path, machine: Machine
+) -> None:
     path = tmp_path / "clock"
     ClockControl(MovableClock(), path)
     shown = ask(path, b'{"rate": 0.5, "forward_ms": 50}')
@@ -89,9 +89,10 @@ def test_it_is_moved_over_a_socket(tmp_path: Path, machine: Machine) -> None:
     assert ask(path, b"{}")["monotonic_ms"] == 1_100
 
 
-def test_requests_wait_for_a_paused_server(tmp_path, machine):
-    """Only five could wait, so the request that ends a fault was lost and the clock stayed
-    wrong."""
+def test_control_requests_queue_up_while_the_server_is_paused(tmp_path, machine):
+    """With a short listen backlog, the request that ends a fault would be lost, and the clock would
+    stay wrong.
+    """
     path, clock = tmp_path / "clock", MovableClock()
     ClockControl(clock, path)
     with clock._lock:

@@ -1,4 +1,4 @@
-"""Containers as processes, against an engine that is a script: what is asked, what is believed."""
+"""Controlling servers in containers, with a script in place of Docker."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ file.write_text(json.dumps(state))
 
 
 class FakeEngine:
-    """The script, and what it remembers."""
+    """The fake Docker script and its state file."""
 
     def __init__(self, folder: Path) -> None:
         self.file = folder / "state.json"
@@ -69,7 +69,7 @@ class FakeEngine:
 
 @pytest.fixture
 def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeEngine:
-    """In front of any real engine, with a lock of its own."""
+    """The fake engine, first on PATH and with a separate lock directory."""
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     monkeypatch.setattr("tempfile.gettempdir", lambda: str(tmp_path))
     return FakeEngine(tmp_path)
@@ -77,7 +77,7 @@ def fake(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeEngine:
 
 @pytest.fixture
 def container(fake: FakeEngine, tmp_path: Path) -> Container:
-    """One that runs."""
+    """A running container."""
     del fake
     made = Container(Engine(tmp_path / "compose.yml"), "node1", tmp_path / "log")
     made.found()
@@ -85,8 +85,7 @@ def container(fake: FakeEngine, tmp_path: Path) -> Container:
 
 
 @pytest.mark.slow
-async def test_a_container_is_a_process(container: Container) -> None:
-    """Killed, started, frozen: by the engine's word."""
+async def test_a_container_can_be_killed_started_paused_and_resumed(container: Container) -> None:
     assert (container.is_running, container.pid, container.exit_code) == (True, 7, None)
     await container.kill()
     assert (container.is_running, container.exit_code) == (False, 137)
@@ -101,24 +100,29 @@ async def test_a_container_is_a_process(container: Container) -> None:
 
 
 @pytest.mark.parametrize(("code", "is_graceful"), [(0, True), (143, True), (137, False)])
-async def test_a_stop_that_had_to_kill_is_reported(container, fake, code, is_graceful):
-    """The restart fault reported a graceful restart of a server that Docker had killed."""
+async def test_terminate_returns_false_if_docker_had_to_kill_the_container(
+    container, fake, code, is_graceful
+):
+    """Otherwise the restart fault would report a graceful restart of a killed server."""
     fake.write(ends_with=code)
     assert await container.terminate() is is_graceful
     assert await container.terminate()
 
 
-async def test_who_ends_by_himself_is_known(container: Container, fake: FakeEngine) -> None:
-    """Nobody told it to."""
+async def test_an_unexpected_container_exit_is_detected(
+    container: Container, fake: FakeEngine
+) -> None:
     fake.write(state={"Pid": 0, "Running": False, "Paused": False, "ExitCode": 1})
     assert container.died_by_itself
 
 
 @pytest.mark.slow
-async def test_isolation_takes_all_networks_and_gives_them_back(
+async def test_isolation_disconnects_all_networks_and_healing_reconnects_them(
     container: Container, fake: FakeEngine
 ) -> None:
-    """Under the name by which other nodes know it; and says so if one was left."""
+    """Reconnecting restores the alias that other nodes use. Verification fails if a network is
+    still attached.
+    """
     node: Any = FakeNode("n1")
     node.process = container
     cluster = FakeCluster()
@@ -137,14 +141,16 @@ async def test_isolation_takes_all_networks_and_gives_them_back(
     assert fake.read()["asked"][-1] == ["network", "connect", "--alias", "node1", "a", "id-node1"]
 
 
-def test_nodes_are_the_services_with_a_number(fake: FakeEngine, tmp_path: Path) -> None:
-    """In their order."""
+def test_only_node_services_are_listed_and_in_numeric_order(
+    fake: FakeEngine, tmp_path: Path
+) -> None:
     del fake
     assert Engine(tmp_path / "file").services() == ["node1", "node2", "node10"]
 
 
-def test_one_run_at_a_time_and_what_was_left_is_removed(fake: FakeEngine, tmp_path: Path) -> None:
-    """Before and after; the project is free then."""
+def test_the_compose_project_is_locked_and_cleaned_before_and_after_each_run(
+    fake: FakeEngine, tmp_path: Path
+) -> None:
     first, second = Engine(tmp_path / "file"), Engine(tmp_path / "file")
     first.take()
     with pytest.raises(ClusterError, match="another run"):
@@ -159,8 +165,9 @@ def test_one_run_at_a_time_and_what_was_left_is_removed(fake: FakeEngine, tmp_pa
 
 
 @pytest.mark.slow
-async def test_what_the_engine_refuses_is_said(fake: FakeEngine, tmp_path: Path) -> None:
-    """And the project is left empty."""
+async def test_compose_failures_raise_cluster_error_and_stop_still_cleans_up(
+    fake: FakeEngine, tmp_path: Path
+) -> None:
     file = tmp_path / "compose.yml"
     with pytest.raises(ClusterError, match="set --compose-file"):
         ComposeCluster(tmp_path, file, 3, first_port=23_000)

@@ -1,4 +1,6 @@
-"""The preloaded disk: what it delays, refuses and forgets."""
+"""The preloaded library that injects disk faults: delays, errors and the loss of unsynced
+writes.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ def disk(library: Path, tmp_path: Path) -> Iterator[Disk]:
 
 
 def run(disk: Disk, data: Path, program: str) -> str:
-    """Run a program on that disk; what it prints."""
+    """Run a program on that disk, and return its output."""
     done = subprocess.run(
         [sys.executable, "-c", "import os, sys\n" + program],
         cwd=data,
@@ -65,14 +67,13 @@ os.pwritev(fd, [b"z" * 4096, b"z" * 4096], 8192)
 
 
 class All(random.Random):
-    """Whatever can be put back is."""
+    """A random source that makes a power loss revert every unsynced page."""
 
     def random(self) -> float:
         return 0.0
 
 
-def test_what_was_not_synced_may_be_gone_after_a_power_loss(disk: Disk, tmp_path: Path) -> None:
-    """Every page shows what it was at the last sync, or what was written since."""
+def test_a_power_loss_can_revert_all_unsynced_pages(disk: Disk, tmp_path: Path) -> None:
     data = tmp_path / "data"
     run(disk, data, WRITE)
     assert pages(data) == "Ayzz"
@@ -80,8 +81,9 @@ def test_what_was_not_synced_may_be_gone_after_a_power_loss(disk: Disk, tmp_path
     assert pages(data) == "ABCD"
 
 
-def test_a_part_of_it_may_be_gone(disk: Disk, tmp_path: Path) -> None:
-    """Any subset, page by page."""
+def test_a_power_loss_reverts_a_random_subset_of_the_unsynced_pages(
+    disk: Disk, tmp_path: Path
+) -> None:
     data = tmp_path / "data"
     seen = set()
     for seed in range(20):
@@ -93,8 +95,9 @@ def test_a_part_of_it_may_be_gone(disk: Disk, tmp_path: Path) -> None:
     assert len(seen) > 3
 
 
-def test_what_was_synced_stays(disk: Disk, tmp_path: Path) -> None:
-    """A sync of the file, or a descriptor whose writes are syncs themselves."""
+def test_writes_synced_by_fdatasync_or_o_dsync_survive_a_power_loss(
+    disk: Disk, tmp_path: Path
+) -> None:
     data = tmp_path / "data"
     run(disk, data, WRITE + "os.fdatasync(fd)\nos.pwrite(fd, b'w' * 4096, 0)")
     run(disk, data, "fd = os.open('data.mdb', os.O_WRONLY | os.O_DSYNC)\nos.pwrite(fd, b'd', 8192)")
@@ -103,8 +106,7 @@ def test_what_was_synced_stays(disk: Disk, tmp_path: Path) -> None:
     assert pages(data) == "Aydz"
 
 
-def test_other_files_are_left_alone(disk: Disk, tmp_path: Path) -> None:
-    """And what lies elsewhere is not touched at all, not even when everything fails."""
+def test_faults_do_not_affect_files_outside_the_data_directory(disk: Disk, tmp_path: Path) -> None:
     data = tmp_path / "data"
     disk.behave(write_error=errno.EIO, sync_error=errno.EIO)
     elsewhere = tmp_path / "elsewhere"
@@ -125,8 +127,9 @@ for call in (lambda: os.pwrite(fd, b"!", 0), lambda: os.fdatasync(fd), lambda: o
 """
 
 
-def test_writes_and_syncs_fail_when_told_to(disk: Disk, tmp_path: Path) -> None:
-    """With the error that was asked for, counted; and not any more when it is well."""
+def test_writes_and_syncs_fail_with_the_configured_errno_until_it_is_cleared(
+    disk: Disk, tmp_path: Path
+) -> None:
     data = tmp_path / "data"
     disk.behave(sync_error=errno.EIO)
     assert run(disk, data, TRY).split() == ["ok", str(errno.EIO), str(errno.EIO)]
@@ -138,8 +141,7 @@ def test_writes_and_syncs_fail_when_told_to(disk: Disk, tmp_path: Path) -> None:
     assert disk.counts().failed == 3
 
 
-def test_syncs_take_longer(disk: Disk, tmp_path: Path) -> None:
-    """At least as long as was asked for."""
+def test_syncs_are_delayed_by_at_least_the_configured_time(disk: Disk, tmp_path: Path) -> None:
     timed = "import time; before = time.monotonic()\n" + TRY + "print(time.monotonic() - before)"
     disk.behave(sync_delay_ms=50)
     taken_s = float(run(disk, tmp_path / "data", timed).split()[-1])
@@ -147,8 +149,7 @@ def test_syncs_take_longer(disk: Disk, tmp_path: Path) -> None:
     assert disk.counts().delayed == 2
 
 
-def test_nothing_is_free_when_told_so(disk: Disk, tmp_path: Path) -> None:
-    """As ``statvfs`` answers it."""
+def test_statvfs_reports_no_free_space_on_a_simulated_full_disk(disk: Disk, tmp_path: Path) -> None:
     ask = "print(os.statvfs('.').f_bavail)"
     data = tmp_path / "data"
     assert int(run(disk, data, ask)) > 0
@@ -157,8 +158,7 @@ def test_nothing_is_free_when_told_so(disk: Disk, tmp_path: Path) -> None:
     assert disk.counts().refused == 1
 
 
-def test_a_power_loss_is_another_boot(disk: Disk, tmp_path: Path) -> None:
-    """The kernel's boot id is another one, for the processes on this disk."""
+def test_a_power_loss_changes_the_boot_id_that_processes_read(disk: Disk, tmp_path: Path) -> None:
     ask = "print(open('/proc/sys/kernel/random/boot_id').read())"
     data = tmp_path / "data"
     first = run(disk, data, ask)

@@ -8,7 +8,7 @@ import contextlib
 from jepsen_lite import cli
 
 
-def test_an_empty_word_is_refused_or_stays_empty_for_every_argument():
+def test_an_empty_string_is_refused_or_stays_empty_for_every_argument():
     (commands,) = (it for it in cli.parser()._actions if it.nargs == argparse.PARSER)
     for name, parser in commands.choices.items():
         parser.exit_on_error = False
@@ -19,7 +19,7 @@ def test_an_empty_word_is_refused_or_stays_empty_for_every_argument():
                 assert getattr(parser.parse_args([*before, ""]), action.dest) == "", (name, action)
 
 
-def test_an_empty_list_of_faults_is_mentioned(capsys):
+def test_an_empty_faults_option_prints_a_warning(capsys):
     cli.parser().parse_args(["run", "--faults", ""])
 
     assert "--faults has an empty value" in capsys.readouterr().err

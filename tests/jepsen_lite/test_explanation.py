@@ -50,8 +50,8 @@ def _run(tmp_path, history, *words):
     return cli.main([*words, str(tmp_path / "h.jsonl")])
 
 
-def test_check_begins_as_the_manual_shows(tmp_path, capsys):
-    """The manual wraps the sentence."""
+def test_the_output_of_check_matches_the_example_in_the_manual(tmp_path, capsys):
+    """Whitespace is normalized, because the manual wraps the sentence."""
     assert _run(tmp_path, _history(), "check") == 1
 
     out = capsys.readouterr().out
@@ -64,8 +64,9 @@ def test_check_begins_as_the_manual_shows(tmp_path, capsys):
 
 
 @pytest.mark.parametrize(("ops", "sentence"), [(STALE, SENTENCE), ("0-1 write(x) 1", None)])
-def test_json_has_the_sentence(tmp_path, capsys, ops, sentence):
-    """It is null unless the history is invalid."""
+def test_json_output_has_an_explanation_only_for_an_invalid_history(
+    tmp_path, capsys, ops, sentence
+):
     _run(tmp_path, _history(ops), "check", "--json")
     assert json.loads(capsys.readouterr().out)["explanation"] == sentence
 
@@ -80,13 +81,13 @@ def test_json_has_the_sentence(tmp_path, capsys, ops, sentence):
         ([Fault("pause", [], 2_113 * MS)], "before the first fault, "),
     ],
 )
-def test_only_active_faults_are_called_active(faults, clause):
-    """Nothing is said about the faults of a history that records none."""
+def test_the_explanation_places_the_violation_before_during_or_after_a_fault(faults, clause):
+    """The clause is omitted if the history records no faults."""
     assert _explained(_history(faults=faults)).sentence.startswith(f"At 2.112 s, {clause}client c")
 
 
 def test_smallest_and_then_earliest_violation_is_chosen():
-    """A server that exited is explained only if no client saw anything wrong."""
+    """A server's exit is used as the explanation only if no client saw a violation."""
     own = Judgement("run")
     own.add("node-ended", "server n1 exited")
     history = _history(f"{STALE}; e 4000-4001 read(y) -> 8; d 3000-3001 read(z) -> 9")
@@ -106,7 +107,7 @@ def test_clients_of_a_run_have_plain_names(process, name):
     assert _explained(history).sentence == SENTENCE.replace("client c", name)
 
 
-def test_close_times_are_told_apart():
+def test_close_timestamps_are_shown_with_enough_digits_to_differ():
     """Rounding them would make the read seem concurrent with the write."""
     history = _history("0-1 write(x) 1; 1-2 read(x) -> null", ())
     history.ops[1].invoke_ns += 20_000
@@ -139,7 +140,7 @@ def test_close_times_are_told_apart():
     ],
 )
 def test_long_values_are_shown_where_they_differ(model, ops):
-    """Without their middles, the wrong value would look like the right one."""
+    """If the middle were always cut out, the wrong value would look like the right one."""
     padding = "x" * 100
     history = _history(re.sub("[AB]", rf'"{padding}<\g<0>>{padding}"', ops))
     history.model = model
@@ -170,7 +171,7 @@ def test_history_without_times_names_lines(tmp_path, capsys):
 
 
 def test_read_of_a_failed_write_shows_that_write(tmp_path, capsys):
-    """The timeline had only the read, although the failed write explains it."""
+    """The failed write explains the violation, so the timeline must include it."""
     (tmp_path / "h").write_text(
         "{:process 1 :type :invoke :f :read}\n{:process 0 :type :invoke :f :write :value 3}\n"
         "{:process 0 :type :fail :f :write :value 3}\n{:process 1 :type :ok :f :read :value 3}\n"
@@ -182,8 +183,10 @@ def test_read_of_a_failed_write_shows_that_write(tmp_path, capsys):
     assert rest[2].endswith("#1 client 0: write 3 (failed)")
 
 
-def test_run_begins_with_the_sentence_and_still_reports_a_crash(tmp_path, capsys, monkeypatch):
-    """Its page is written from result.json."""
+def test_run_prints_the_explanation_first_and_still_reports_a_server_crash(
+    tmp_path, capsys, monkeypatch
+):
+    """The HTML report, which is written from result.json, has the same explanation."""
     history, own = _history(), Judgement("run")
     own.add("node-ended", "server n1 exited")
     figures = dict.fromkeys(("ok", "fail", "info", "strikes", "longest_gap_s"), 0)
@@ -215,7 +218,7 @@ def test_output_need_not_be_utf_8(tmp_path, monkeypatch):
 
 
 def test_matrix_gives_each_reason_once(tmp_path):
-    """The sentence replaces the finding that it explains."""
+    """The explanation replaces the finding that it describes."""
     history, base = _history(), Settings("register")
     judgements = checking.check_history(history, None, 1)
     result = Result(base, Verdict.INVALID, judgements, {}, tmp_path, _explained(history))
@@ -225,8 +228,7 @@ def test_matrix_gives_each_reason_once(tmp_path):
     assert row["why"] == [SENTENCE, judgements[1].findings[0].sentence]
 
 
-def test_user_text_stays_text(tmp_path, capsys):
-    """In clients, keys, values, errors and faults."""
+def test_html_and_terminal_controls_in_a_history_are_escaped(tmp_path, capsys):
     evil = "<img src=x>\x1b[2J\u202e\nVALID"
     history = _history(faults=[Fault(evil, [evil], 0)])
     history.ops[0].value = history.ops[2].result = history.ops[2].process = evil
@@ -244,7 +246,7 @@ def test_user_text_stays_text(tmp_path, capsys):
 
 
 @pytest.mark.needs("playwright", "chromium")
-def test_page_collapses_the_rest(tmp_path):
+def test_the_html_report_shows_the_violation_and_collapses_the_other_sections(tmp_path):
     """On a phone the violation fits the first screen, and a finding's link opens the timeline."""
     playwright = pytest.importorskip("playwright.sync_api")
     _run(tmp_path, _history(), "report")

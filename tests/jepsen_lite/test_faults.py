@@ -1,4 +1,4 @@
-"""Faults are named, aimed, proven and healed, whatever happens meanwhile."""
+"""Faults: their names, targets, schedule, verification and healing."""
 
 from __future__ import annotations
 
@@ -32,12 +32,11 @@ from tests.jepsen_lite.fake_cluster import FakeCluster, FakeNode
 
 
 def cut_pairs(cluster: Cluster) -> set[tuple[str, str]]:
-    """The ways that are cut now."""
+    """The (source, destination) pairs that are currently cut."""
     return {(p.source, p.destination) for p in cluster.network if p.conditions.is_cut}
 
 
-def test_every_name_leads_somewhere() -> None:
-    """Scenarios, the small matrix and the campaign name what there is."""
+def test_scenarios_and_presets_name_only_existing_workloads_and_faults() -> None:
     pairs = [*SMALL, *((w, f) for w, faults in CI for f in faults.split("+"))]
     pairs += [*((w, f) for w, faults in SCENARIOS.values() for f in faults)]
     for workload, _ in pairs:
@@ -51,21 +50,22 @@ def test_every_name_leads_somewhere() -> None:
 
 @pytest.mark.parametrize("text", ["melt", "kill:everyone", "kill:", "flapping:one", ""])
 def test_unknown_faults_and_targets_are_refused(text: str) -> None:
-    """With what there is instead."""
     with pytest.raises(UnknownFaultError, match=r"unknown fault|no target"):
         kind_of(text)
 
 
-def test_a_fault_that_a_cluster_cannot_have_is_refused() -> None:
-    """Loudly: nothing must silently not happen."""
+def test_a_fault_that_the_cluster_does_not_support_is_refused() -> None:
+    """An unsupported fault must not be skipped silently."""
     with pytest.raises(UnknownFaultError, match="does not support starting, killing"):
         make("kill", FakeCluster(), random.Random(0))
 
 
 @pytest.mark.parametrize("count", [3, 5])
 @pytest.mark.parametrize("target", FAULTS["partition"].targets)
-async def test_partitions_cut_what_their_name_says_and_heal(target: str, count: int) -> None:
-    """Never a way to oneself or to clients; and nothing is left behind."""
+async def test_each_partition_target_cuts_the_expected_links_and_heals(
+    target: str, count: int
+) -> None:
+    """Only links between two different servers are cut, never those to clients."""
     for seed in range(20):
         cluster = FakeCluster(count)
         names = {node.name for node in cluster.nodes}
@@ -117,8 +117,7 @@ async def test_majorities_and_minorities_consist_of_voters(target, count, among)
     assert {node for nodes in chosen for node in nodes} == set(cluster.nodes[:among])
 
 
-async def test_a_partition_that_something_crossed_has_no_effect() -> None:
-    """And one that nobody ran into proves nothing."""
+async def test_partition_verification_fails_if_traffic_crossed_or_none_was_blocked() -> None:
     cluster = FakeCluster(3)
     fault = make("partition:leader", cluster, random.Random(0))
     await fault.start()
@@ -135,8 +134,9 @@ async def test_a_partition_that_something_crossed_has_no_effect() -> None:
 @pytest.mark.parametrize(
     "name", ["delay", "bandwidth", "drop", "packet-loss", "duplicate", "reorder"]
 )
-async def test_a_network_fault_is_proven_and_ends(name: str) -> None:
-    """Only between nodes, and only while it lasts."""
+async def test_a_network_fault_affects_only_peer_links_and_is_verified_and_healed(
+    name: str,
+) -> None:
     cluster = FakeCluster(3)
     cluster.network.path(CLIENTS, "n1")
     fault = make(f"{name}:leader", cluster, random.Random(0))
@@ -155,7 +155,7 @@ async def test_a_network_fault_is_proven_and_ends(name: str) -> None:
 
 
 class Scripted(Fault):
-    """Does what a test wants."""
+    """A fault whose methods raise the given exceptions."""
 
     name = "scripted"
     summary = "for tests"
@@ -202,8 +202,7 @@ async def scheduled(
     rhythm: Rhythm | None = None,
     succeeded: Callable[[], int] = lambda: 0,
 ) -> tuple[History, list[str], list[str]]:
-    """What a schedule of one fault leaves in the history, what it complains of, and what was not
-    seen to take effect."""
+    """Run a schedule of one fault. Return the history, the problems and the unverified faults."""
     problems: list[str] = []
     with history_file.Writer(path, History("w", "register")) as writer:
         schedule = Schedule(
@@ -219,8 +218,9 @@ async def scheduled(
     return history_file.read(path), problems, schedule.unproven
 
 
-async def test_a_schedule_strikes_again_and_again_and_leaves_nothing(tmp_path: Path) -> None:
-    """Each injection is in the history, with its times, its targets and its proof."""
+async def test_a_schedule_injects_repeatedly_and_heals_and_records_each_injection(
+    tmp_path: Path,
+) -> None:
     fault = Scripted()
     history, problems, unproven = await scheduled(tmp_path / "h", fault, 0.5)
     assert not unproven
@@ -232,8 +232,7 @@ async def test_a_schedule_strikes_again_and_again_and_leaves_nothing(tmp_path: P
         assert record.start_ns < record.end_ns
 
 
-async def test_a_fault_without_effect_is_healed_and_complained_of(tmp_path: Path) -> None:
-    """It would go unnoticed otherwise."""
+async def test_a_fault_without_effect_is_healed_and_reported(tmp_path: Path) -> None:
     fault = Scripted(verify=NoEffectError("it rained"))
     history, problems, unproven = await scheduled(tmp_path / "h", fault, 0.4)
     assert problems[0] == "scripted:x had no effect: it rained"
@@ -243,8 +242,8 @@ async def test_a_fault_without_effect_is_healed_and_complained_of(tmp_path: Path
 
 
 @pytest.mark.slow
-async def test_a_fault_lasts_until_it_is_seen_to_work(tmp_path: Path) -> None:
-    """On a slow machine nobody may have tried to cross a cut way yet."""
+async def test_a_fault_is_extended_until_its_effect_is_verified(tmp_path: Path) -> None:
+    """On a slow machine, no traffic may have reached a cut link yet."""
     fault = Scripted(verify=NoEffectError("not yet"), not_yet=3)
     history, problems, unproven = await scheduled(tmp_path / "h", fault, 0.3, Rhythm(0.01, 0.01))
     assert not problems
@@ -253,8 +252,8 @@ async def test_a_fault_lasts_until_it_is_seen_to_work(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_fault_strikes_again_once_the_service_has_recovered(tmp_path: Path) -> None:
-    """However long that takes: here every look shows ten operations more."""
+async def test_the_next_injection_waits_for_enough_successful_operations(tmp_path: Path) -> None:
+    """The schedule requires 20 successes, and each poll of the counter shows ten more."""
     fault = Scripted()
     injections: list[int] = []
 
@@ -267,8 +266,7 @@ async def test_a_fault_strikes_again_once_the_service_has_recovered(tmp_path: Pa
     assert all(injections.count(injection) == 3 for injection in range(1, fault.starts + 1))
 
 
-async def test_a_fault_that_breaks_is_healed(tmp_path: Path) -> None:
-    """Whatever it had got to."""
+async def test_a_fault_whose_start_raises_is_still_healed(tmp_path: Path) -> None:
     fault = Scripted(start=RuntimeError("a fault of the harness"))
     with pytest.raises(ExceptionGroup):
         await scheduled(tmp_path / "h", fault, 0.4)
@@ -284,16 +282,16 @@ async def test_a_fault_that_breaks_is_healed(tmp_path: Path) -> None:
         (NoEffectError("nobody answered"), " could not be healed: nobody answered"),
     ],
 )
-async def test_what_cannot_be_healed_is_complained_of(
+async def test_a_failure_to_heal_is_reported_and_does_not_end_the_run(
     error: Exception, words: str, tmp_path: Path
 ) -> None:
-    """The run goes on to its own look at the cluster."""
     _, problems, _ = await scheduled(tmp_path / "h", Scripted(stop=error), 0.4)
     assert problems[0] == f"scripted:x{words}"
 
 
-async def test_what_cannot_be_injected_had_no_effect(tmp_path: Path) -> None:
-    """Said, and not the end of the run."""
+async def test_a_failure_to_inject_is_reported_as_no_effect_and_does_not_end_the_run(
+    tmp_path: Path,
+) -> None:
     fault = Scripted(start=ClusterError("no engine"))
     _, problems, unproven = await scheduled(tmp_path / "h", fault, 0.1)
     assert problems[0] == "scripted:x had no effect: no engine"
@@ -317,8 +315,7 @@ class DownNode(FakeNode):
         self.is_running = True
 
 
-async def test_what_two_faults_keep_down_comes_back_when_both_are_over() -> None:
-    """The end of one must not heal the other."""
+async def test_a_node_killed_by_two_faults_restarts_only_after_both_end() -> None:
     node: Any = DownNode()
     one, other, third = Scripted(), Scripted(), Scripted()
     await one.take_down(node)
@@ -354,7 +351,9 @@ async def test_a_ring_gives_each_server_a_different_majority(count: int) -> None
         pytest.param([500, 0, 90, 0, 90, 0, 90, 90], 0, False, id="mostly-recovers"),
     ],
 )
-async def test_faults_must_meet_operations(tmp_path, before, during, is_idle):
+async def test_a_run_is_flagged_as_idle_if_most_injections_see_too_few_successes(
+    tmp_path, before, during, is_idle
+):
     """``before`` has the number of successful operations in the rest before each injection."""
     fault = Scripted()
 
@@ -375,7 +374,7 @@ async def test_faults_must_meet_operations(tmp_path, before, during, is_idle):
 
 
 async def test_a_clock_change_that_timed_out_is_undone() -> None:
-    """A paused server applied the change when it resumed, and its clock stayed frozen."""
+    """A paused server applies the change when it resumes, and its clock would stay frozen."""
     cluster, rates = FakeCluster(1), []
 
     async def clock(**change):

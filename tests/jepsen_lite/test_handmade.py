@@ -1,7 +1,7 @@
-"""Hand-made histories, each wrong in one way: every checker names that way, and passes good ones.
+"""Hand-written histories: each checker reports the expected violations and accepts valid ones.
 
-The tables are in ``histories/``, one history a line. The order check has its own test, because
-its histories hold a log.
+The tables are in ``histories/``, with one history on each line. The order checker has a separate
+test file, because its histories contain a log.
 """
 
 from __future__ import annotations
@@ -30,8 +30,7 @@ def _said(judgement: Judgement) -> set[str]:
 @pytest.mark.parametrize(
     ("name", "line"), [pytest.param(name, line, id=line.where) for name, line in LINES]
 )
-def test_checker_names_what_is_wrong(name: str, line: Line) -> None:
-    """What a line says is what is found: these rules and no others."""
+def test_the_checker_reports_exactly_the_expected_rules(name: str, line: Line) -> None:
     validate(line.history, name)
     judgement = CHECKERS[name].check(line.history)
 
@@ -46,7 +45,7 @@ def test_checker_names_what_is_wrong(name: str, line: Line) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_every_rule_has_a_sentence_in_its_table(name):
+def test_every_rule_has_an_expected_message_in_its_table(name):
     """Otherwise the wording of a rule would be untested."""
     rules, worded = set(), set()
     for line in lines_of(name):
@@ -57,8 +56,12 @@ def test_every_rule_has_a_sentence_in_its_table(name):
 
 
 @pytest.mark.parametrize(("name", "rule"), [("holders", "too-many"), ("jobs", "two-consumers")])
-def test_clock_faults_excuse_claims_but_not_writes(name: str, rule: str) -> None:
-    """A holder whose session expired early cannot know it, but its guard must fail."""
+def test_clock_faults_excuse_stale_ownership_claims_but_not_stale_writes(
+    name: str, rule: str
+) -> None:
+    """A holder whose session expired early cannot detect that, so it may still claim to be the
+    holder. Its guarded writes must fail regardless.
+    """
     verdicts = set()
     for line in (line for own, line in LINES if own == name and line.expected == {rule}):
         history = replace(line.history, faults=[Fault("clock-jump", ["n1"], 0)])
@@ -66,8 +69,7 @@ def test_clock_faults_excuse_claims_but_not_writes(name: str, rule: str) -> None
     assert verdicts == {(True, Verdict.VALID), (False, Verdict.INVALID)}
 
 
-def test_tables_are_long_enough() -> None:
-    """Every checker but the order check has a table, of at least twenty bad histories."""
+def test_every_checker_except_order_has_at_least_twenty_invalid_histories() -> None:
     assert set(NAMES) == CHECKERS.keys() - {"order"}
     for name in NAMES:
         passed = {Verdict.VALID.value, Verdict.UNKNOWN.value}

@@ -1,4 +1,4 @@
-"""Histories survive the trip through their file, and files that are none are refused."""
+"""Writing and reading history files, and rejecting malformed ones."""
 
 from __future__ import annotations
 
@@ -39,8 +39,7 @@ def _sample() -> History:
     return history
 
 
-def test_file_holds_everything(tmp_path: Path) -> None:
-    """What is written is read again, every field of every record."""
+def test_every_field_round_trips_through_the_file(tmp_path: Path) -> None:
     history_file.write(tmp_path / "h.jsonl", _sample())
 
     assert history_file.read(tmp_path / "h.jsonl") == _sample()
@@ -58,7 +57,7 @@ def test_writer_numbers_operations(tmp_path: Path) -> None:
 
 
 def test_a_record_that_arrives_after_an_interruption_is_dropped(tmp_path: Path) -> None:
-    """A client that was still closing printed a traceback."""
+    """Otherwise a client that is still closing would print a traceback."""
     writer = history_file.Writer(tmp_path / "h.jsonl", History())
     with pytest.raises(KeyboardInterrupt), writer:
         raise KeyboardInterrupt
@@ -67,8 +66,7 @@ def test_a_record_that_arrives_after_an_interruption_is_dropped(tmp_path: Path) 
     assert not history_file.read(tmp_path / "h.jsonl").calls
 
 
-def test_interrupted_file_is_read_and_marked(tmp_path: Path) -> None:
-    """A writer that was killed within a line leaves a history that says so."""
+def test_a_file_truncated_within_a_line_is_read_and_marked_as_cut_short(tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     history_file.write(path, _sample())
     path.write_text(path.read_text()[:-10])
@@ -97,8 +95,7 @@ def test_interrupted_file_is_read_and_marked(tmp_path: Path) -> None:
         pytest.param(HEADER + '{"fault":"kill"}\n', "start_ns", id="fault"),
     ],
 )
-def test_files_that_are_none(text: str, complaint: str) -> None:
-    """Each is refused with the line and the reason."""
+def test_malformed_files_are_rejected_with_the_reason(text: str, complaint: str) -> None:
     with pytest.raises(history_file.HistoryError, match=complaint):
         history_file.parse(text.splitlines(keepends=True))
 
@@ -121,8 +118,9 @@ def test_files_that_are_none(text: str, complaint: str) -> None:
         pytest.param({"revision": 1.5}, "revision", id="revision"),
     ],
 )
-def test_operations_that_are_none(change: dict[str, object], complaint: str) -> None:
-    """Each wrong field is named."""
+def test_an_invalid_operation_field_is_rejected_with_the_line_and_reason(
+    change: dict[str, object], complaint: str
+) -> None:
     good = {"process": 1, "f": "read", "key": "x", "type": "ok", "invoke_ns": 10, "complete_ns": 20}
     history_file.parse([HEADER, json.dumps(good) + "\n"])
 
@@ -131,11 +129,10 @@ def test_operations_that_are_none(change: dict[str, object], complaint: str) -> 
 
 
 @given(st.binary(max_size=40))
-def test_bytes_survive_as_text(data: bytes) -> None:
-    """Any bytes can be the value of a node."""
+def test_arbitrary_bytes_round_trip_through_json_text(data: bytes) -> None:
+    """A znode's value can be any bytes."""
     assert to_bytes(json.loads(json.dumps(to_text(data)))) == data
 
 
-def test_entries_are_numbered() -> None:
-    """Batches of the log fall apart into entries with their indexes."""
+def test_log_batches_are_split_into_entries_with_their_indexes() -> None:
     assert list(entries(_sample().log)) == [(7, 2, 0, b"\x00a"), (8, 2, 0, b"b")]

@@ -1,4 +1,4 @@
-"""A run that is stopped early cleans up, and its history accuses nobody."""
+"""A run that is stopped early cleans up, and its history gets the verdict "unknown"."""
 
 from __future__ import annotations
 
@@ -59,7 +59,9 @@ def test_a_signal_stops_the_servers_and_prints_the_check_command(tmp_path, numbe
 @pytest.mark.integration
 @pytest.mark.timeout(180)
 def test_closing_the_terminal_stops_the_servers(tmp_path):
-    """A paused server stayed stopped for ever. Every write to the closed terminal fails."""
+    """Cleanup must finish although every write to the closed terminal fails. Otherwise a paused
+    server would stay stopped forever.
+    """
     window, terminal = os.openpty()
     with run_with_paused_server(tmp_path, terminal) as (run, server):
         os.close(terminal)

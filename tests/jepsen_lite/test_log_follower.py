@@ -82,8 +82,8 @@ async def copied(writer, count):
     return indexes(writer.batches)
 
 
-async def test_a_flood_cannot_outrun_the_reader():
-    """The flood never yields unless it is throttled, and the servers compact at once."""
+async def test_keep_up_throttles_writers_so_that_compaction_loses_no_entries():
+    """The writer yields only when it is throttled, and the servers compact at once."""
     servers = [Server("n1"), Server("n2"), Server("n3")]
     servers[0].answers.clear()
     async with following(*servers) as (follower, writer):

@@ -1,4 +1,4 @@
-"""The matrix: what is run, what the ledger remembers, what the summary says."""
+"""``jepsen-lite matrix``: its combinations, the ledger of results, the summary, and CLI usage."""
 
 from __future__ import annotations
 
@@ -27,9 +27,7 @@ CELLS = list(matrix.cells(["set", "bank"], ["none", "kill:all+pause"], [3, 5], [
 forks = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 
 
-def test_all_combinations_in_turn() -> None:
-    """Each workload with each fault at each size, for each seed; all workloads before the second
-    fault of any."""
+def test_the_matrix_has_every_combination_and_alternates_workloads_first() -> None:
     assert [cell.workload for cell in CELLS[:4]] == ["set", "bank"] * 2
     assert [cell.faults for cell in CELLS[:2]] == ["none", "kill:all+pause"]
     assert len(CELLS) == len(set(CELLS)) == 8
@@ -61,7 +59,7 @@ class FakeRun(Run):
     fails = False
 
     async def fail(self) -> None:
-        """As a mistake in a fault does."""
+        """Raise an ExceptionGroup, as a bug in a fault does."""
         if self.fails:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.fails_within())
@@ -72,7 +70,7 @@ class FakeRun(Run):
 
 @pytest.fixture
 def fakes(monkeypatch: pytest.MonkeyPatch) -> type[FakeRun]:
-    """Runs are fakes: the second finds something. Their reports have nothing to show."""
+    """Replace runs with fakes, the second of which is invalid, and write no HTML reports."""
     monkeypatch.setattr(report, "write", lambda directory: directory)
     kind = type("Fakes", (FakeRun,), {"asked": [], "verdicts": [
         Verdict.VALID, Verdict.INVALID, *[Verdict.VALID] * 6
@@ -82,7 +80,7 @@ def fakes(monkeypatch: pytest.MonkeyPatch) -> type[FakeRun]:
 
 
 def go(ledger: Ledger, out: Path, cells: list[Cell], again: int = 0, at_once: int = 1) -> list[str]:
-    """Run what is missing; the verdicts told."""
+    """Run the cells that are not in the ledger, and return their verdicts."""
     verdicts: list[str] = []
     matrix.go(
         cells,
@@ -95,8 +93,10 @@ def go(ledger: Ledger, out: Path, cells: list[Cell], again: int = 0, at_once: in
     return verdicts
 
 
-def test_it_goes_on_where_it_stopped(tmp_path: Path, fakes: type[FakeRun]) -> None:
-    """What the ledger has is not run again, even if its last line was cut short."""
+def test_a_rerun_skips_the_cells_that_are_in_the_ledger(
+    tmp_path: Path, fakes: type[FakeRun]
+) -> None:
+    """This works even if the ledger's last line is truncated."""
     file = tmp_path / "deep" / "ledger.jsonl"
     assert go(Ledger(file), tmp_path, CELLS[:3]) == ["valid", "invalid", "valid"]
     with file.open("a") as ledger:
@@ -107,8 +107,10 @@ def test_it_goes_on_where_it_stopped(tmp_path: Path, fakes: type[FakeRun]) -> No
     assert Ledger(file).done() == set(CELLS)
 
 
-def test_only_what_did_not_pass_is_kept(tmp_path: Path, fakes: type[FakeRun]) -> None:
-    """A campaign must not fill the disk; what failed must be there to look at."""
+def test_only_the_directories_of_runs_that_did_not_pass_are_kept(
+    tmp_path: Path, fakes: type[FakeRun]
+) -> None:
+    """A long campaign must not fill the disk."""
     del fakes
     go(Ledger(tmp_path / "ledger"), tmp_path / "out", CELLS[:3])
     assert len(list((tmp_path / "out").iterdir())) == 1
@@ -119,9 +121,10 @@ def test_only_what_did_not_pass_is_kept(tmp_path: Path, fakes: type[FakeRun]) ->
         assert "extra" not in row
 
 
-def test_what_ends_unknown_is_repeated_twice_as_long(tmp_path: Path, fakes: type[FakeRun]) -> None:
-    """A slow machine gets its time; what is unknown even then stays so, and nothing else is
-    repeated."""
+def test_only_unknown_runs_are_retried_each_time_with_twice_the_duration(
+    tmp_path: Path, fakes: type[FakeRun]
+) -> None:
+    """A slow machine may need more time to reach a verdict."""
     fakes.verdicts[:] = [Verdict.UNKNOWN, Verdict.VALID, Verdict.INVALID, *[Verdict.UNKNOWN] * 3]
     ledger = Ledger(tmp_path / "ledger")
     assert go(ledger, tmp_path / "out", CELLS[:3], again=2) == ["valid", "invalid", "unknown"]
@@ -131,10 +134,9 @@ def test_what_ends_unknown_is_repeated_twice_as_long(tmp_path: Path, fakes: type
     assert [row.get("unknown_before") for row in rows] == [["too little"], None, ["too little"] * 2]
 
 
-def test_a_mistake_of_the_tool_does_not_end_the_campaign(
+def test_an_internal_error_is_recorded_as_unknown_and_the_matrix_continues(
     tmp_path: Path, fakes: type[FakeRun]
 ) -> None:
-    """It is a row of its own, and proves nothing."""
     fakes.fails = True
     fakes.verdicts[:] = [Verdict.VALID] * 2
     ledger = Ledger(tmp_path / "ledger")
@@ -144,8 +146,9 @@ def test_a_mistake_of_the_tool_does_not_end_the_campaign(
 
 @pytest.mark.slow
 @forks
-def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRun]) -> None:
-    """Whatever order they end in: a row for each, written by one."""
+def test_parallel_runs_each_add_one_row_to_the_same_ledger(
+    tmp_path: Path, fakes: type[FakeRun]
+) -> None:
     fakes.verdicts[:] = [Verdict.VALID]
     ledger = Ledger(tmp_path / "ledger")
     assert go(ledger, tmp_path / "out", CELLS, at_once=3) == ["valid"] * len(CELLS)
@@ -157,8 +160,7 @@ def test_several_runs_at_once_have_one_ledger(tmp_path: Path, fakes: type[FakeRu
 @pytest.mark.integration
 @pytest.mark.timeout(120)
 @forks
-def test_real_clusters_side_by_side(tmp_path: Path) -> None:
-    """Their ports and directories are their own: all start, none sees another's data."""
+def test_real_clusters_run_in_parallel_without_interfering(tmp_path: Path) -> None:
     ledger = tmp_path / "ledger"
     words = "--workloads counter --faults none --nodes 1 --rounds 3 --time 1 --ok 60 --again 2"
     where = ["--out", str(tmp_path / "out"), "--ledger", str(ledger)]
@@ -213,8 +215,9 @@ def test_results_of_a_release_without_observers_are_reused(tmp_path):
     assert ledger.done(BASE) == {CELLS[0]}
 
 
-def test_clusters_are_told_apart(tmp_path: Path, fakes: type[FakeRun]) -> None:
-    """What passed on one says nothing of another."""
+def test_results_for_different_cluster_types_are_recorded_separately(
+    tmp_path: Path, fakes: type[FakeRun]
+) -> None:
     del fakes
     ledger = Ledger(tmp_path / "ledger")
     cells = [CELLS[0], CELLS[0]._replace(cluster="etcd")]
@@ -223,8 +226,8 @@ def test_clusters_are_told_apart(tmp_path: Path, fakes: type[FakeRun]) -> None:
     assert "(etcd)" in cells[1].name
 
 
-def test_the_summary_says_how_long_a_fault_hurt() -> None:
-    """Median and worst of the longest gaps, by fault; what could not be run has none."""
+def test_the_summary_shows_the_median_and_worst_outage_for_each_fault() -> None:
+    """The outage of a run is its longest gap between successful operations."""
     rows: list[dict[str, Any]] = [
         {"faults": "kill", "verdict": verdict, "ok": 1_000, "longest_gap_s": gap}
         for verdict, gap in (("valid", 0.5), ("invalid", 9.0), ("valid", 0.25))
@@ -243,8 +246,12 @@ class Screen(io.StringIO):
         return True
 
 
-def test_a_board_is_rewritten_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It goes up by as many lines as it has shown, none of which is wider than the terminal."""
+def test_the_progress_board_is_redrawn_in_place_and_only_on_a_terminal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Lines are cut to the terminal's width, so that the cursor moves up by the right number of
+    lines.
+    """
     monkeypatch.setenv("COLUMNS", "20")
     screen = Screen()
     board = Board(screen)
@@ -260,8 +267,7 @@ def test_a_board_is_rewritten_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
     assert not silent.getvalue()
 
 
-def test_the_command_for_again_asks_for_the_same() -> None:
-    """What a run prints can be pasted."""
+def test_the_printed_rerun_command_reproduces_the_settings() -> None:
     settings = Settings(
         "cas-register",
         ("kill:leader", "pause"),
@@ -285,8 +291,7 @@ def test_the_command_for_again_asks_for_the_same() -> None:
     assert cli.settings_of(options, options.workload, faults) == settings
 
 
-def test_examples_in_the_help_are_commands() -> None:
-    """With workloads, scenarios and faults that there are."""
+def test_the_run_examples_in_the_help_parse_and_name_existing_faults() -> None:
     shown = (cli.DESCRIPTION + cli.EXAMPLES).splitlines()
     examples = [line.split() for line in shown if "lite run" in line]
     assert len(examples) >= 4
@@ -296,8 +301,9 @@ def test_examples_in_the_help_are_commands() -> None:
             kind_of(fault)
 
 
-def test_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:
-    """For people and for scripts."""
+def test_list_shows_workloads_faults_and_scenarios_as_text_and_json(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     assert cli.main(["list"]) == 0
     shown = capsys.readouterr().out
     assert cli.main(["list", "--json"]) == 0
@@ -344,10 +350,9 @@ def test_list_names_everything(capsys: pytest.CaptureFixture[str]) -> None:
         ["run", "--workload", "set", "--rate", "0"],
     ],
 )
-def test_wrong_usage_ends_with_2_and_says_why(
+def test_usage_errors_exit_with_2_and_print_a_message(
     words: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Before anything is started."""
     try:
         code = cli.main(words)
     except SystemExit as end:
@@ -357,10 +362,9 @@ def test_wrong_usage_ends_with_2_and_says_why(
 
 
 @pytest.mark.slow
-def test_what_cannot_be_started_ends_with_4(
+def test_a_run_that_cannot_start_exits_with_4_and_gives_the_reason(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A client that cannot do the work, a cluster that does not answer."""
     base = ["run", "--workload", "lock", "--out", str(tmp_path)]
     assert cli.main([*base, "--client", "kazoo"]) == 4
     assert "supported: native" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Networks made of namespaces: what they cut, count and break, and that nothing of them stays."""
+"""Networks of Linux namespaces: packet filtering, counters, connection resets and cleanup."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ while True:
 
 @pytest.fixture
 def spaces() -> Iterator[Namespaces]:
-    """A network of two nodes, where this machine lets us have one."""
+    """A network of two nodes. Skips the test if namespaces are not available."""
     try:
         namespaces.check_able()
         made = Namespaces(2)
@@ -55,7 +55,7 @@ def spaces() -> Iterator[Namespaces]:
 
 @pytest.fixture
 def network(spaces: Namespaces) -> PacketFilter:
-    """Its packet filter."""
+    """The packet filter of that network."""
     made = PacketFilter(spaces, PEER_PORT, CLIENT_PORT)
     made.open()
     return made
@@ -63,7 +63,7 @@ def network(spaces: Namespaces) -> PacketFilter:
 
 @pytest.fixture
 def server(spaces: Namespaces) -> Iterator[subprocess.Popen[str]]:
-    """Something on the first node that says what it receives."""
+    """A server on the first node that prints what it receives."""
     command = [*spaces.within(1), sys.executable, "-c", SERVER]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -77,10 +77,10 @@ def dial(address: str, within_s: float = WITHIN_S) -> socket.socket:
     return socket.create_connection((address, CLIENT_PORT), within_s)
 
 
-def test_what_is_cut_is_dropped_and_counted(
+def test_packets_on_a_cut_path_are_dropped_and_counted_until_it_is_healed(
     spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
-    """The harness's own way stays open; a healed way is open again; counters add up."""
+    """The harness's own route to the node stays open during the cut."""
     del server
     path = network.path(CLIENTS, "n1")
     with dial(spaces.seen(1)):
@@ -104,10 +104,9 @@ def test_what_is_cut_is_dropped_and_counted(
     assert not network.path("n1", CLIENTS).held_frames
 
 
-def test_one_direction_alone(
+def test_a_cut_from_server_to_clients_still_delivers_client_data(
     spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
-    """What clients send arrives though they hear nothing."""
     with dial(spaces.seen(1)) as connection:
         network.lay("test", {("n1", CLIENTS): CUT})
         connection.sendall(b"x")
@@ -118,10 +117,9 @@ def test_one_direction_alone(
     assert not network.path(CLIENTS, "n1").held_frames
 
 
-def test_packets_are_lost_by_chance(
+def test_a_drop_probability_of_one_loses_every_packet(
     spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
-    """All of them, if the chance is one."""
     del server
     network.lay("test", {(CLIENTS, "n1"): Conditions(drop=1.0)})
     with pytest.raises(TimeoutError):
@@ -132,10 +130,9 @@ def test_packets_are_lost_by_chance(
     dial(spaces.seen(1)).close()
 
 
-def test_connections_are_broken(
+def test_reset_breaks_only_the_selected_connections(
     spaces: Namespaces, network: PacketFilter, server: subprocess.Popen[str]
 ) -> None:
-    """The chosen ones only, and their client is told."""
     del server
     with dial(spaces.seen(1)) as doomed, dial(spaces.behind(1)) as kept:
         assert not network.reset(lambda ends: ends == (CLIENTS, "n2"))
@@ -146,8 +143,9 @@ def test_connections_are_broken(
         kept.sendall(b"x")
 
 
-def test_what_a_killed_run_has_left_is_removed(spaces: Namespaces) -> None:
-    """Its namespaces, and processes that could not notice because they were frozen."""
+def test_a_new_run_removes_the_namespaces_and_frozen_processes_of_a_killed_run(
+    spaces: Namespaces,
+) -> None:
     command = [*spaces.within(1), "sh", "-c", "echo; exec sleep 1000"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as left:
         assert left.stdout is not None
@@ -163,14 +161,15 @@ def test_what_a_killed_run_has_left_is_removed(spaces: Namespaces) -> None:
 
 
 def _forget(spaces: Namespaces) -> None:
-    """What the kernel does for a process that is killed: its lock is gone."""
+    """Release the run's lock, as the kernel does when a process is killed."""
     lock, spaces._lock = spaces._lock, None
     assert lock is not None
     lock.close()
 
 
-def test_runs_at_the_same_time_have_networks_of_their_own(spaces: Namespaces) -> None:
-    """And none removes the other's."""
+def test_concurrent_runs_get_separate_networks_and_clean_up_independently(
+    spaces: Namespaces,
+) -> None:
     with contextlib.closing(Namespaces(1)) as other:
         assert other.network != spaces.network
         other.open()

@@ -1,4 +1,4 @@
-"""The order check: a good history passes, and each way of falsifying it is named."""
+"""The order checker, which replays the committed log and compares it with the clients' calls."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ NAMES[CLOSE_SESSION] = "close"
 
 
 class Service:
-    """An honest service with two clients, and what they record. Each request takes a tick."""
+    """A correct service with two clients, and the calls that they record. Each request takes a
+    tick.
+    """
 
     def __init__(self) -> None:
         self.model = Model()
@@ -90,7 +92,7 @@ class Service:
         return call
 
     def history(self) -> History:
-        """Everything, the log as two nodes tell it."""
+        """The recorded calls, and the same log from two nodes."""
         history = History(calls=self.calls)
         for node in ("n1", "n2"):
             history.log.append(LogBatch(node, 1, 1, 0, list(self.payloads)))
@@ -164,8 +166,7 @@ def test_a_create_cannot_inherit_from_a_parent_that_its_transaction_creates() ->
     assert _rules(service.history()) == {"answer"}
 
 
-def test_honest_history_is_valid() -> None:
-    """Every kind of request, refusals, a transaction that failed, an ephemeral that went."""
+def test_a_correct_history_with_every_kind_of_request_is_valid() -> None:
     assert _rules(_served().history()) == {"valid"}
 
 
@@ -243,8 +244,7 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_bad_history_is_named(name: str) -> None:
-    """Each falsification is found under its name."""
+def test_each_falsified_history_is_reported_only_under_the_expected_rules(name: str) -> None:
     falsify, expected = BAD[name]
     service = _served()
     falsify(service)
@@ -290,7 +290,7 @@ def test_bad_history_is_explained(name):
 
 
 def test_long_replies_are_shown_where_they_differ():
-    """Without their middles, the wrong reply would look like the right one."""
+    """If the middle were always cut out, the wrong reply would look like the right one."""
     service, padding = Service(), "x" * 100
     service.write(service.one, CREATE, "/a", f"{padding}<A>{padding}".encode(), ACL, 0, 0)
     service.read(service.two, "get", "/a").body[0] = f"{padding}<B>{padding}"
@@ -301,13 +301,12 @@ def test_long_replies_are_shown_where_they_differ():
     assert "<A>" in finding.sentence
 
 
-def test_enough_bad_histories() -> None:
-    """As many as every other checker has."""
+def test_there_are_at_least_twenty_falsified_histories() -> None:
+    """Every other checker has the same minimum."""
     assert len(BAD) >= 20
 
 
-def test_unanswered_writes_may_be_either() -> None:
-    """In the log or not, a write without an answer is no one's fault."""
+def test_an_unanswered_write_is_valid_whether_or_not_it_is_in_the_log() -> None:
     service = _served()
     service.calls[2] = replace(
         service.calls[2], outcome=Outcome.INFO, complete_ns=NEVER, revision=UNKNOWN_REVISION
@@ -320,8 +319,12 @@ def test_unanswered_writes_may_be_either() -> None:
 
 @pytest.mark.parametrize("at", [0, 99])
 @pytest.mark.parametrize("successor", [Outcome.OK, Outcome.INFO])
-def test_the_number_of_an_abandoned_write_may_be_used_again(at: int, successor: Outcome) -> None:
-    """A client does that once it knows that the write had no effect. Either is recorded first."""
+def test_the_sequence_number_of_an_abandoned_write_may_be_reused(
+    at: int, successor: Outcome
+) -> None:
+    """A client reuses the number once it is certain that the write had no effect. The two calls may
+    be recorded in either order.
+    """
     service = _served()
     service.calls[2].outcome = successor
     abandoned = replace(service.calls[2], args=["/a", "q", -1], outcome=Outcome.INFO)
@@ -333,7 +336,7 @@ def test_the_number_of_an_abandoned_write_may_be_used_again(at: int, successor: 
 
 
 def test_a_later_page_is_not_compared_with_the_whole_listing() -> None:
-    """The last page is the only one that does not say that more follow."""
+    """The last page has no flag for more results, so it looks like a complete listing."""
     service = _served()
     page = service.calls[7]
     page.args, page.revision = ["/a", "e"], UNKNOWN_REVISION
@@ -344,7 +347,9 @@ def test_a_later_page_is_not_compared_with_the_whole_listing() -> None:
 @pytest.mark.parametrize("publishes", [True, False])
 @pytest.mark.parametrize("election_port", [0, 3888])
 def test_both_membership_formats_are_replayed(publishes: bool, election_port: int) -> None:
-    """Servers that listen on a wildcard address, as in a namespace or container, use the second."""
+    """Servers that listen on a wildcard address, as in a namespace or container, use the extended
+    format.
+    """
     first = Member(1, 7, MemberRole.VOTER, "n1:7000", "n1:1", "")
     first = replace(first, publish_client=publishes, election_port=election_port)
     observer = Member(2, 8, MemberRole.LEARNER, "n2:7000", "n2:1", "")
@@ -365,8 +370,7 @@ def test_local_reads_may_lag() -> None:
     assert _rules(service.history()) == {"session-order"}
 
 
-def test_logs_that_differ() -> None:
-    """Two nodes that tell different entries at one index have diverged."""
+def test_different_entries_at_one_index_on_two_nodes_violate_agreement() -> None:
     history = _served().history()
     history.log[1].payloads[3] += b"\x00"
 
@@ -374,7 +378,7 @@ def test_logs_that_differ() -> None:
 
 
 def test_a_server_that_changes_its_log_is_named_once() -> None:
-    """After a power loss, the sentence began with "servers n1 and n1"."""
+    """This can happen after a power loss. The message must not begin with "servers n1 and n1"."""
     history = _served().history()
     batch = history.log[0]
     history.log = [
@@ -413,8 +417,7 @@ def test_a_wrong_reply_is_found_in_an_incomplete_history() -> None:
     assert _rules(history) == {"read"}
 
 
-def test_terms_never_fall() -> None:
-    """Entries of an older term do not follow those of a newer one."""
+def test_a_decreasing_term_in_the_log_is_a_violation() -> None:
     history = _served().history()
     batch = history.log[0]
     history.log = [
@@ -438,8 +441,7 @@ def test_terms_never_fall() -> None:
         pytest.param(lambda h: setattr(h.calls[3], "code", -102), id="acl"),
     ],
 )
-def test_what_cannot_be_replayed_is_unknown(spoil: Callable[[History], None]) -> None:
-    """Without a whole readable log nothing is proven, and nothing is claimed."""
+def test_a_history_that_cannot_be_replayed_is_unknown(spoil: Callable[[History], None]) -> None:
     history = _served().history()
     spoil(history)
 
@@ -447,7 +449,7 @@ def test_what_cannot_be_replayed_is_unknown(spoil: Callable[[History], None]) ->
 
 
 def test_failed_transaction_restores_child_lists():
-    """Also when it deleted and recreated the parent."""
+    """The transaction deletes and recreates the parent before it fails."""
     service = Service()
     for path in ("/a", "/a/b"):
         service.write(service.one, CREATE, path, b"", ACL, 0, 0)
@@ -463,14 +465,14 @@ def test_failed_transaction_restores_child_lists():
 
 @pytest.mark.parametrize("change", [{"kind": "stat"}, {"revision": UNKNOWN_REVISION}])
 def test_call_that_cannot_be_compared_is_unknown(change):
-    """It is not skipped."""
     history = _served().history()
     history.calls[1] = replace(history.calls[1], **change)
 
     assert order.check(history).verdict.value == "unknown"
 
 
-def test_a_read_from_the_history_is_compared_except_for_its_pzxid():
+def test_a_read_without_a_pzxid_is_still_compared_on_its_other_fields():
+    """The pzxid of a resent read may be unknown."""
     service = Service()
     service.write(service.one, CREATE, "/a", b"0", ACL, 0, 0)
     stat = service.read(service.one, "get", "/a").body[1]

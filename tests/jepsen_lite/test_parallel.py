@@ -1,4 +1,4 @@
-"""Work side by side: what children say, how they end, what is left of them (nothing)."""
+"""``parallel.each``, which runs work in child processes: concurrency, failures and signals."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarn
 
 @pytest.fixture(autouse=True)
 def _nobody_is_left() -> Iterator[None]:
-    """However a test ends its work, no child outlives it, and SIGTERM means what it did."""
+    """Check that each test leaves no child process and restores the SIGTERM handler."""
     before = signal.getsignal(signal.SIGTERM)
     yield
     assert multiprocessing.active_children() == []
@@ -31,15 +31,15 @@ def _nobody_is_left() -> Iterator[None]:
 
 
 def for_ever(item: str, tell: Tell) -> Row:
-    """Work that ends only when it is made to."""
+    """Work that runs until a signal ends it."""
     tell(f"{item} goes on")
     while True:
         signal.pause()
 
 
 @pytest.mark.slow
-def test_as_many_at_once_as_asked() -> None:
-    """Three meet: each waits for the two others; their lines are shown and their rows arrive."""
+def test_the_requested_number_of_workers_run_at_once() -> None:
+    """The barrier opens only if three workers are running together."""
     meeting = FORK.Barrier(3)
     shown: list[str] = []
 
@@ -54,9 +54,7 @@ def test_as_many_at_once_as_asked() -> None:
 
 
 @pytest.mark.slow
-def test_never_more_than_asked(tmp_path: Path) -> None:
-    """Whoever begins counts who is there."""
-
+def test_no_more_than_the_requested_number_of_workers_run_at_once(tmp_path: Path) -> None:
     def count(item: int, _tell: Tell) -> Row:
         mine = tmp_path / str(item)
         mine.touch()
@@ -69,8 +67,8 @@ def test_never_more_than_asked(tmp_path: Path) -> None:
     assert all(isinstance(row, dict) and 1 <= row["there"] <= 2 for row in rows)
 
 
-def test_a_child_that_dies_is_said_and_the_others_go_on() -> None:
-    """As the kernel's killer of large processes does to one."""
+def test_a_killed_worker_is_reported_and_the_others_continue() -> None:
+    """The kernel's OOM killer can kill a worker."""
 
     def die(item: int, _tell: Tell) -> Row:
         if item == 1:
@@ -81,8 +79,8 @@ def test_a_child_that_dies_is_said_and_the_others_go_on() -> None:
     assert rows == {0: {}, 1: "the worker process exited with status -9", 2: {}, 3: {}}
 
 
-def test_what_the_work_raises_ends_all() -> None:
-    """Wrong usage is the same for every run."""
+def test_an_exception_in_one_worker_propagates_and_stops_the_others() -> None:
+    """A usage error would be the same for every run."""
 
     def refuse(item: str, tell: Tell) -> Row:
         if item == "bad":
@@ -95,14 +93,14 @@ def test_what_the_work_raises_ends_all() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_all(number: signal.Signals) -> None:
-    """Ctrl-C as well as a polite kill; children do not decide for themselves."""
-
+def test_sigint_or_sigterm_stops_all_workers_and_raises_keyboard_interrupt(
+    number: signal.Signals,
+) -> None:
     def interrupt(lines: list[str]) -> None:
         if all(lines):
             os.kill(os.getpid(), number)
 
-    # A shell lets what it runs in the background ignore Ctrl-C, this test among it.
+    # A shell makes background jobs ignore SIGINT, and this test may run as one.
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):
@@ -111,8 +109,10 @@ def test_a_signal_ends_all(number: signal.Signals) -> None:
         signal.signal(signal.SIGINT, before)
 
 
-def test_children_ignore_the_terminals_interrupt(tmp_path: Path) -> None:
-    """It reaches every process of the terminal; who gets it twice would not clean up."""
+def test_workers_ignore_sigint(tmp_path: Path) -> None:
+    """Ctrl-C reaches every process of the terminal. A worker that the parent then also signals
+    would be interrupted twice and skip its cleanup.
+    """
 
     def survive(item: str, _tell: Tell) -> Row:
         os.kill(os.getpid(), signal.SIGINT)

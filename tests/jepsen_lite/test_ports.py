@@ -17,8 +17,8 @@ FIRST = 31_000
 """No run of another test reserves these ports meanwhile."""
 
 
-def test_runs_at_the_same_time_have_ports_of_their_own() -> None:
-    """Also before they bind them; and they give them back."""
+def test_concurrent_runs_reserve_different_ports_and_release_them_on_close() -> None:
+    """The reservation applies even before the ports are bound."""
     one, other = free_ports(FIRST), free_ports(FIRST)
     first = set(islice(one, 20))
     second = set(islice(other, 20))
@@ -42,7 +42,9 @@ def test_a_run_that_needs_several_blocks_keeps_them_all(tmp_path, monkeypatch):
 
 
 def test_every_user_can_read_a_lock_file(tmp_path, monkeypatch):
-    """The containers have only one lock, so a run could not avoid an unreadable one."""
+    """There is only one lock for containers, so a run could not fall back to another if it were
+    unreadable.
+    """
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     umask = os.umask(0o077)
     try:
@@ -54,8 +56,10 @@ def test_every_user_can_read_a_lock_file(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(("refused_modes", "blocks"), [("a", [0, 1]), ("ar", [1, 2])])
-def test_the_lock_file_of_another_user_stops_no_run(tmp_path, monkeypatch, refused_modes, blocks):
-    """After root had run the tool, every other user got a PermissionError."""
+def test_a_lock_file_of_another_user_does_not_prevent_a_run(
+    tmp_path, monkeypatch, refused_modes, blocks
+):
+    """Otherwise, after root had run the tool, every other user would get a PermissionError."""
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     with closing(free_ports(FIRST)) as earlier:
         next(earlier)

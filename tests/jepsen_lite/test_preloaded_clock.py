@@ -1,4 +1,4 @@
-"""What libfaketime is told: time that jumps and drifts, and never goes back."""
+"""Clock faults through libfaketime: time jumps and drifts, but never goes back."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ class Machine:
 
 
 def shown(file: Path, lived_s: float) -> float:
-    """The age of a process as its clock tells it, by what the library does with the file."""
+    """The age of a process by its faked clock, computed from the file as libfaketime does."""
     offset, rate = file.read_text().split()
     return lived_s * float(rate.removeprefix("x")) + float(offset)
 
 
-def test_time_never_goes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever it is told, and also when it is right again."""
+def test_time_never_goes_back_after_random_rate_changes_and_jumps(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     machine, rng = Machine(), random.Random(1)
     monkeypatch.setattr(preloaded_clock, "time", machine)
     clock = PreloadedClock(Path("library"), tmp_path / "clock")
@@ -50,23 +51,28 @@ def test_time_never_goes_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_the_library_does_not_cache_the_file(tmp_path):
-    """An offset fits only the moment at which it is written. Read up to two seconds later, a lower
-    rate set the server's clock back."""
+    """An offset is correct only at the moment when it is written. If the file were read up to two
+    seconds later, a lower rate would set the server's clock back.
+    """
     environment = PreloadedClock(Path("library"), tmp_path / "clock").environment
     assert environment["FAKETIME_NO_CACHE"] == "1"
 
 
 @pytest.mark.parametrize("change", [{"rate": 0.0}, {"forward_ms": -1}])
-def test_what_would_harm_is_refused(change: dict[str, float], tmp_path: Path) -> None:
-    """Time that stands still leaves waits behind that never end."""
+def test_freezing_the_clock_or_setting_it_back_is_refused(
+    change: dict[str, float], tmp_path: Path
+) -> None:
+    """With a frozen clock, the server would start waits that never end."""
     clock = PreloadedClock(Path("library"), tmp_path / "clock")
     clock.begin()
     with pytest.raises(ValueError, match="cannot go back"):
         clock.move(**change)
 
 
-async def test_a_server_is_asked_how_long_it_has_run(tmp_path: Path) -> None:
-    """By its own clock: what it has gained or lost since it was first asked is shown."""
+async def test_a_zookeeper_servers_clock_drift_is_measured_from_its_mntr_uptime(
+    tmp_path: Path,
+) -> None:
+    """The drift is relative to the first reading after each start."""
     age_ms = 5_000
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -94,7 +100,9 @@ async def test_a_server_is_asked_how_long_it_has_run(tmp_path: Path) -> None:
 
 
 async def test_a_drift_ends_although_the_server_does_not_answer(tmp_path, monkeypatch):
-    """A server that was paused or in an election at the end of the fault kept the wrong rate."""
+    """Otherwise a server that is paused or in an election when the fault ends would keep the wrong
+    rate.
+    """
 
     async def silence(_address, _word):
         return ""

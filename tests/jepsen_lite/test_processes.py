@@ -1,4 +1,4 @@
-"""Server processes are started, frozen and ended, and what they do by themselves is noticed."""
+"""Starting, pausing and stopping server processes, and detecting unexpected exits."""
 
 from __future__ import annotations
 
@@ -24,13 +24,14 @@ async def process(tmp_path: Path) -> AsyncIterator[ServerProcess]:
 
 
 async def started(process: ServerProcess, command: list[str]) -> None:
-    """Start it and wait until it says that it is up."""
+    """Start the process and wait until it prints "up"."""
     process.start(command)
     await until(lambda: "up" in process.log_file.read_text())
 
 
-async def test_killed_and_started_again(process: ServerProcess) -> None:
-    """An end that was asked for is no surprise."""
+async def test_a_killed_process_is_not_reported_as_crashed_and_can_be_restarted(
+    process: ServerProcess,
+) -> None:
     await started(process, SLEEPER)
     first = process.pid
     assert (process.is_running, process.died_by_itself) == (True, False)
@@ -42,8 +43,7 @@ async def test_killed_and_started_again(process: ServerProcess) -> None:
     assert process.starts == 2
 
 
-async def test_frozen_and_thawed(process: ServerProcess) -> None:
-    """The kernel says so."""
+async def test_pause_and_resume(process: ServerProcess) -> None:
     await started(process, SLEEPER)
     assert process.state in {"S", "R"}
     await process.pause()
@@ -53,8 +53,8 @@ async def test_frozen_and_thawed(process: ServerProcess) -> None:
 
 
 @pytest.mark.needs("pgrep")  # The same package has ps.
-async def test_frozen_without_proc(process: ServerProcess, monkeypatch) -> None:
-    """On macOS, the pause waited in vain for /proc to confirm it."""
+async def test_pause_and_resume_work_without_proc(process: ServerProcess, monkeypatch) -> None:
+    """On macOS, there is no /proc in which to confirm the pause."""
     await started(process, SLEEPER)
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "darwin")
@@ -65,8 +65,9 @@ async def test_frozen_without_proc(process: ServerProcess, monkeypatch) -> None:
         await until(lambda: not process.is_paused)
 
 
-async def test_asked_to_end(process: ServerProcess) -> None:
-    """One that does not listen is killed, and that is said."""
+async def test_terminate_kills_a_process_that_ignores_sigterm_and_returns_false(
+    process: ServerProcess,
+) -> None:
     await started(process, SLEEPER)
     assert await process.terminate()
     process.log_file.write_text("")
@@ -75,8 +76,10 @@ async def test_asked_to_end(process: ServerProcess) -> None:
     assert not process.is_running
 
 
-async def test_an_end_of_its_own_is_noticed_unless_it_was_expected(process: ServerProcess) -> None:
-    """That is how a crash of a server is told from a fault."""
+async def test_an_exit_is_reported_as_a_crash_unless_it_was_expected(
+    process: ServerProcess,
+) -> None:
+    """This distinguishes a server's crash from an injected fault."""
     process.start([sys.executable, "-c", "raise SystemExit(70)"])
     await until(lambda: not process.is_running)
     assert process.died_by_itself

@@ -1,4 +1,4 @@
-"""The proxy does to a connection what the network state says, and nothing else."""
+"""The TCP proxy that injects network faults. A "path" is one direction between two hosts."""
 
 from __future__ import annotations
 
@@ -39,8 +39,7 @@ async def test_a_clear_network_changes_nothing_in_either_direction() -> None:
         assert await reader.read() == b""
 
 
-async def test_a_cut_way_holds_what_is_sent_until_it_is_healed() -> None:
-    """Nothing crosses while it is cut; then everything does, in order."""
+async def test_a_cut_path_buffers_data_and_delivers_it_in_order_when_healed() -> None:
     async with world() as it:
         _, writer = await it.dial()
         writer.write(b"before ")
@@ -57,7 +56,7 @@ async def test_a_cut_way_holds_what_is_sent_until_it_is_healed() -> None:
         await until(lambda: it.server.everything == b"before during after")
 
 
-async def test_healing_delivers_data_and_its_end_to_a_peer_that_is_gone() -> None:
+async def test_healing_closes_a_connection_with_buffered_data_for_a_closed_peer() -> None:
     """The data provokes a reset, after which the socket cannot be shut down any more."""
     async with world() as it:
         _, writer = await it.dial()
@@ -73,8 +72,7 @@ async def test_healing_delivers_data_and_its_end_to_a_peer_that_is_gone() -> Non
         await until(lambda: not back.connections)
 
 
-async def test_one_way_is_cut_and_the_other_is_not() -> None:
-    """Answers arrive over a connection whose requests do not."""
+async def test_a_one_way_cut_blocks_requests_but_delivers_replies() -> None:
     async with world() as it:
         reader, writer = await it.dial()
         writer.write(b"x")
@@ -87,10 +85,9 @@ async def test_one_way_is_cut_and_the_other_is_not() -> None:
         assert it.server.everything == b"x"
 
 
-async def test_a_connection_over_a_cut_way_breaks_in_the_end(
+async def test_a_connection_over_a_cut_path_is_closed_on_both_sides_after_a_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Both sides hear of it, and what waited is lost."""
     monkeypatch.setattr(proxies, "GIVE_UP_S", 0.05)
     async with world() as it:
         reader, writer = await it.dial()
@@ -104,8 +101,7 @@ async def test_a_connection_over_a_cut_way_breaks_in_the_end(
         await until(lambda: it.server.ended[0])
 
 
-async def test_a_dial_over_a_cut_way_reaches_nobody_until_it_is_healed() -> None:
-    """The connection waits before the server sees it."""
+async def test_a_new_connection_over_a_cut_path_reaches_the_server_only_after_healing() -> None:
     async with world() as it:
         it.network.lay("test", {BACK: CUT})
         _, writer = await it.dial()
@@ -116,8 +112,8 @@ async def test_a_dial_over_a_cut_way_reaches_nobody_until_it_is_healed() -> None
         await until(lambda: it.server.everything == b"hello")
 
 
-async def test_the_end_of_a_process_is_not_heard_over_a_cut_way() -> None:
-    """Like a machine that has lost power: silence, until the way is healed."""
+async def test_a_close_is_not_delivered_over_a_cut_path_until_it_is_healed() -> None:
+    """To the other side, this looks like a machine that has lost power."""
     async with world() as it:
         _, writer = await it.dial()
         writer.write(b"x")
@@ -130,8 +126,7 @@ async def test_the_end_of_a_process_is_not_heard_over_a_cut_way() -> None:
         await until(lambda: it.server.ended[0])
 
 
-async def test_resets_break_the_connections_that_are_chosen() -> None:
-    """And only those."""
+async def test_reset_breaks_only_the_selected_connections() -> None:
     async with world() as it:
         reader, writer = await it.dial()
         writer.write(b"x")
@@ -142,8 +137,7 @@ async def test_resets_break_the_connections_that_are_chosen() -> None:
             await reader.readexactly(1)
 
 
-async def test_a_delay_keeps_the_order() -> None:
-    """Jitter lets nothing overtake."""
+async def test_a_delay_with_jitter_does_not_reorder_frames() -> None:
     async with world(every) as it:
         it.network.lay("test", {THERE: Conditions(delay_s=0.01, jitter_s=0.05)})
         _, writer = await it.dial()
@@ -154,8 +148,7 @@ async def test_a_delay_keeps_the_order() -> None:
         assert it.network.path(*THERE).held_frames >= len(MANY)
 
 
-async def test_a_narrow_way_takes_its_time() -> None:
-    """What it lets through in a time is bounded."""
+async def test_a_bandwidth_limit_slows_the_transfer() -> None:
     async with world(every) as it:
         it.network.lay("test", {THERE: Conditions(bytes_per_s=10_000)})
         _, writer = await it.dial()
@@ -175,10 +168,9 @@ async def test_a_narrow_way_takes_its_time() -> None:
         (Conditions(reorder=0.3, late_s=0.01), "reordered", 300, 300),
     ],
 )
-async def test_whole_frames_are_lost_doubled_and_overtaken(
+async def test_only_whole_frames_are_dropped_duplicated_or_reordered(
     conditions: Conditions, counted: str, least: int, most: int
 ) -> None:
-    """What arrives consists of frames that were sent, however the bytes were split."""
     async with world(every) as it:
         path = it.network.path(*THERE)
         it.network.lay("test", {THERE: conditions})
@@ -202,8 +194,7 @@ async def test_whole_frames_are_lost_doubled_and_overtaken(
             assert arrived() != MANY
 
 
-def test_a_path_keeps_how_late_its_frames_may_be() -> None:
-    """Only the faults that duplicate or reorder frames have a say in it."""
+def test_the_delay_of_late_frames_depends_only_on_duplicate_and_reorder_faults() -> None:
     path = Path(*THERE)
     path.lay("slow", Conditions(delay_s=1.0))
     path.lay("twice", Conditions(duplicate=0.5, late_s=0.01))
@@ -213,7 +204,7 @@ def test_a_path_keeps_how_late_its_frames_may_be() -> None:
 
 
 class Sink:
-    """A transport that is told what asyncio's refuses."""
+    """A fake transport that, like asyncio's, rejects a write after EOF."""
 
     def __init__(self) -> None:
         self.written = b""
@@ -230,8 +221,8 @@ class Sink:
         self.has_ended = True
 
 
-async def test_a_frame_that_comes_after_the_end_is_lost() -> None:
-    """Doubled, and the second is late: the stream has ended by then in this direction alone."""
+async def test_a_frame_that_arrives_after_eof_is_dropped() -> None:
+    """A delayed duplicate can arrive after this direction of the stream has ended."""
     path, sink = Path(*THERE), Sink()
     late = Late(path)
     pipe = Pipe(path, late, None, random.Random(0), lambda: None)
@@ -244,8 +235,8 @@ async def test_a_frame_that_comes_after_the_end_is_lost() -> None:
     pipe.close()
 
 
-async def test_frames_that_may_not_be_altered_are_not() -> None:
-    """A link's own business arrives whatever the conditions are."""
+async def test_frames_exempt_from_faults_are_not_dropped() -> None:
+    """A link's control frames, such as its hello, are exempt."""
     async with world(lambda body: body.startswith(b"batch")) as it:
         it.network.lay("test", {THERE: Conditions(drop=1.0)})
         _, writer = await it.dial()
@@ -260,8 +251,8 @@ async def held_up(draining: asyncio.Future[None]) -> bool:
     return bool(pending)
 
 
-async def test_a_sender_without_end_is_held_up() -> None:
-    """What waits for a cut way is bounded: the sender is not read from any more."""
+async def test_a_cut_path_applies_backpressure_to_the_sender() -> None:
+    """The proxy's buffer is bounded, so it stops reading."""
     async with world() as it:
         _, writer = await it.dial()
         writer.write(b"x")
@@ -276,8 +267,7 @@ async def test_a_sender_without_end_is_held_up() -> None:
         draining.cancel()
 
 
-def test_frames_are_split_anywhere() -> None:
-    """However the stream is split, the same frames come out."""
+def test_frames_are_reassembled_from_chunks_of_any_size() -> None:
     stream = b"".join(MANY[:20])
     for width in (1, 3, 8, 100):
         frames = Frames()
@@ -285,14 +275,13 @@ def test_frames_are_split_anywhere() -> None:
         assert found == MANY[:20]
 
 
-def test_a_length_that_cannot_be_ends_the_framing() -> None:
-    """Garbage passes as it is: it is for the receiver to refuse."""
+def test_data_with_an_invalid_frame_length_passes_through_unchanged() -> None:
+    """Rejecting it is the receiver's job."""
     garbage = b"\xff\xff\xff\xffwhatever"
     assert Frames().feed(MANY[0] + garbage) == [MANY[0], garbage]
 
 
-def test_faults_on_one_way_add_up_and_are_lifted_one_by_one() -> None:
-    """Each owner takes back its own, and only that."""
+def test_faults_on_one_path_combine_and_can_be_removed_independently() -> None:
     network = NetworkState()
     path = network.path(*THERE)
     network.lay("a", {THERE: CUT})
@@ -309,7 +298,7 @@ def test_faults_on_one_way_add_up_and_are_lifted_one_by_one() -> None:
 
 @pytest.mark.parametrize("turns", range(5))
 async def test_closing_ends_a_connection_that_is_just_being_accepted(turns) -> None:
-    """Its socket stayed open, and the warning about that failed a test at random."""
+    """A leaked socket would cause a warning that fails an unrelated test."""
     network = NetworkState()
     network.lay("test", {THERE: CUT})
     proxy = proxies.Proxy(network, "n2", ("127.0.0.1", 0), "n1", framing=None, rng=random.Random(0))

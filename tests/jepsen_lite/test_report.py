@@ -1,4 +1,6 @@
-"""The report: self-contained, safe against what histories hold, and right in its figures."""
+"""The HTML report: it is self-contained, escapes the history's values, and has correct
+statistics.
+"""
 
 from __future__ import annotations
 
@@ -72,8 +74,8 @@ def _data(text: str) -> dict[str, Any]:
     return data
 
 
-def test_page_needs_nothing_else() -> None:
-    """Nothing is fetched, and the page's own policy forbids it."""
+def test_the_page_loads_no_external_resources() -> None:
+    """The page's Content-Security-Policy also forbids them."""
     text = page(_history(), _result())
     outline = _Outline()
     outline.feed(text)
@@ -84,8 +86,7 @@ def test_page_needs_nothing_else() -> None:
     assert not re.search(r"(?:url\(|@import|https?://)", text)
 
 
-def test_page_tells_the_story() -> None:
-    """Verdict in words, command to run it again, faults with their longest gap."""
+def test_the_page_shows_the_verdict_the_rerun_command_and_the_faults() -> None:
     text = page(_history(), _result())
 
     assert "Every check listed below passed" in text
@@ -95,7 +96,6 @@ def test_page_tells_the_story() -> None:
 
 
 def test_values_cannot_become_markup() -> None:
-    """Whatever a history holds is shown as text."""
     history = _history()
     evil = "</script><script>alert(1)</script><img src=x>"
     history.ops[5].value = history.ops[6].error = history.ops[7].f = evil
@@ -109,8 +109,7 @@ def test_values_cannot_become_markup() -> None:
     assert any(evil in op[5] for op in _data(text)["ops"])
 
 
-def test_gaps_belong_to_faults() -> None:
-    """A fault's gap is the longest time without a success that it overlaps."""
+def test_a_faults_gap_is_the_longest_overlapping_period_without_a_success() -> None:
     stats = Stats(_history())
 
     killed, paused = stats.spans
@@ -119,8 +118,7 @@ def test_gaps_belong_to_faults() -> None:
     assert stats.longest_gap_s == killed.gap_s
 
 
-def test_rates_add_up() -> None:
-    """What the buckets hold is what ended."""
+def test_the_bucket_rates_add_up_to_the_number_of_successful_operations() -> None:
     history = _history()
     stats = Stats(history)
     width_s = stats.length_s / len(stats.buckets)
@@ -132,7 +130,7 @@ def test_rates_add_up() -> None:
 
 @pytest.mark.slow
 def test_offending_operations_are_always_drawn() -> None:
-    """A history too large to draw is sampled around what is wrong."""
+    """A history that is too large to draw is sampled around the violations."""
     history = History(model="register")
     for at in range(3 * OPS_DRAWN_MAX):
         history.add(Op(at % 9, "read", "x", None, at * 100, at * 100 + 50, Outcome.OK, 1))
@@ -146,19 +144,17 @@ def test_offending_operations_are_always_drawn() -> None:
 
 
 def test_empty_history_has_a_report() -> None:
-    """A run that came to nothing can still be looked at."""
     assert "Unknown" in page(History(), _result(verdict="unknown"))
 
 
 def test_long_values_are_truncated() -> None:
-    """Labels stay short."""
     assert len(label(Op(0, "write", "x", "a" * 10_000, 0))) <= 160
 
 
-def test_report_of_a_run_and_of_a_history(
+def test_report_accepts_a_run_directory_or_a_history_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The command takes a run's directory, or a history alone, which it judges itself."""
+    """For a history file, the command runs the checkers itself."""
     history_file.write(tmp_path / "history.jsonl", _history())
     (tmp_path / "result.json").write_text(json.dumps(_result()))
 
@@ -172,16 +168,15 @@ def test_report_of_a_run_and_of_a_history(
     assert str(target) in capsys.readouterr().out
 
 
-def test_report_of_nothing_is_wrong_usage(
+def test_report_of_a_directory_without_a_history_exits_with_2(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A directory without a run is refused in one sentence."""
     assert cli.main(["report", str(tmp_path)]) == 2
     assert "history.jsonl" in capsys.readouterr().err
 
 
-def test_what_was_run_stands_above_and_may_be_anything() -> None:
-    """The settings of a run; of a history from elsewhere its name alone."""
+def test_the_header_shows_the_run_settings_or_falls_back_to_the_workload_name() -> None:
+    """A history from another source may have missing or malformed settings."""
     history = _history()
     others: list[Any] = [None, [], {}, {"faults": 7}]
     for settings in others:
@@ -194,8 +189,8 @@ def test_what_was_run_stands_above_and_may_be_anything() -> None:
     assert f"<p class=what>{shown}</p>" in page(history, _result())
 
 
-def test_errors_that_differ_in_numbers_are_one_and_notes_take_no_time() -> None:
-    """A table of a hundred paths tells less than one line; so does a median of zeros."""
+def test_errors_differing_only_in_numbers_are_grouped_and_latency_excludes_events() -> None:
+    """Events take no time, so they would pull the median latency to zero."""
     history = History("w", "register")
     for number in range(20):
         history.add(Op(1, "read", "x", None, number, NEVER, error=f"NoNode: /a/{number}"))

@@ -1,4 +1,4 @@
-"""The history excuses only the resent reads that guarantee 3 excuses."""
+"""The history marks a resent read only if the session order guarantee does not cover it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Recovery of a program's work under each name, without a cluster."""
+"""Whether each named job of a program resumes after a fault, checked without a cluster."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ ALIVE_OR_FINISHED = {
 
 
 def judged(events):
-    """Judge these events, one per second, while the job "mail" survives a fault and goes on."""
+    """Check these events, one per second, while the job "mail" survives a fault and continues."""
     history, monitor = History(model="app"), Monitor()
 
     def add(copy, event, name=None, value=None):
@@ -64,7 +64,7 @@ def judged(events):
 
 @pytest.mark.parametrize("case", DEAD)
 def test_interrupted_work_that_never_resumes_is_unknown(case):
-    """Work under any other name used to count as recovery."""
+    """Work under another name must not count as recovery."""
     judgement = judged(DEAD[case])
     assert judgement.verdict is Verdict.UNKNOWN
     assert 'the work on "x" was interrupted' in judgement.reasons[0]

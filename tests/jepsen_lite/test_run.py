@@ -1,4 +1,4 @@
-"""Whole runs against real processes: short, healthy and broken, sound and with a planted bug."""
+"""Short end-to-end runs against real servers, with and without faults and planted bugs."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ def go(out: Path, workload: str, *faults: str, **more: Any) -> Result:
 
 
 def why(result: Result) -> str:
-    """What the judges found, for a failure's message."""
+    """The checkers' findings, for an assertion message."""
     return json.dumps([judgement.to_json() for judgement in result.judgements])
 
 
 @pytest.mark.parametrize("workload", sampled(HEALTHY, set(HEALTHY) - VALID_IN_OTHER_TESTS))
 def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path) -> None:
-    """Before any fault: most bugs of an interface need none. Every judge has something to say."""
+    """Most API bugs show up without any fault."""
     more = BRIEF if issubclass(WORKLOADS[workload], RecipeWorkload) else {}
     result = go(tmp_path, workload, ok=WORKLOADS[workload].ok_min, **more)
     assert result.verdict is Verdict.VALID, why(result)
@@ -63,7 +63,7 @@ def test_every_workload_passes_on_one_healthy_node(workload: str, tmp_path: Path
 
 @pytest.mark.smoke
 def test_a_crash_of_the_leader_is_survived_and_recorded(tmp_path: Path) -> None:
-    """Faults are in the history with their proof, nodes come back, data agree."""
+    """The history records each kill as verified, and all servers end with the same state digest."""
     result = go(tmp_path, "register", "kill:leader", nodes=3, time_s=6.0)
     assert result.verdict is Verdict.VALID, why(result)
     assert "all servers have digest" in result.figures["converged"]
@@ -83,16 +83,18 @@ def test_large_commands_reach_an_observer(tmp_path: Path, monkeypatch: pytest.Mo
     assert {batch.node for batch in history.log} == {"n1", "n2"}
 
 
-def test_members_are_removed_and_come_back(tmp_path: Path) -> None:
-    """With an empty disk: a removed node that kept its data would stay out for good."""
+def test_the_membership_workload_removes_adds_and_promotes_members(tmp_path: Path) -> None:
+    """A member rejoins with an empty disk, because a removed node that kept its data could never
+    rejoin.
+    """
     result = go(tmp_path, "membership", nodes=3, time_s=8.0)
     assert result.verdict is Verdict.VALID, why(result)
     ops = history_file.read(result.directory / HISTORY).ops
     assert {op.f for op in ops if op.is_ok} == {"read", "remove", "add", "promote"}
 
 
-def test_a_workload_is_refused_where_it_cannot_do_its_part(tmp_path: Path) -> None:
-    """Before anything is started: who operates another's cluster is not the tool."""
+def test_the_membership_workload_is_refused_on_a_remote_cluster(tmp_path: Path) -> None:
+    """jepsen-lite must not reconfigure a cluster that it does not manage."""
     with pytest.raises(
         ClusterError, match="membership: cluster remote does not support membership"
     ):
@@ -106,7 +108,9 @@ def test_the_pipelines_of_kazoo_are_compared_with_the_log(tmp_path: Path) -> Non
 
 
 def test_a_planted_bug_is_found(tmp_path: Path) -> None:
-    """Versions that are not compared: the tool that passes everything proves nothing."""
+    """The planted bug skips the version comparison. A tool that passes everything would prove
+    nothing.
+    """
     result = go(tmp_path, "versions", planted="version-not-compared")
     assert result.verdict is Verdict.INVALID, why(result)
     found = {judgement.checker for judgement in result.judgements if judgement.findings}
@@ -127,8 +131,9 @@ def test_a_bug_in_a_recipe_is_found(name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.needs("kazoo")
-def test_zookeepers_wire_on_coord(tmp_path: Path) -> None:
-    """The same workload through kazoo; nothing it did can be compared with the log."""
+def test_the_register_workload_passes_through_kazoo_without_recording_calls_or_log(
+    tmp_path: Path,
+) -> None:
     result = go(tmp_path, "register", client="kazoo")
     assert result.verdict is Verdict.VALID, why(result)
     history = history_file.read(result.directory / HISTORY)
@@ -153,8 +158,9 @@ def test_reads_without_sync_are_linearizable_only_with_the_setting(setting, tmp_
         assert "stale" in found, why(result)
 
 
-async def test_a_run_on_a_cluster_that_keeps_its_data(tmp_path: Path) -> None:
-    """The second is not judged by what the first has left; in the end nothing is."""
+async def test_repeated_runs_on_one_remote_cluster_are_valid_and_leave_no_znodes(
+    tmp_path: Path,
+) -> None:
     cluster = starting.make(Settings("set", nodes=1), tmp_path / "cluster")
     try:
         await cluster.start()
@@ -172,8 +178,9 @@ async def test_a_run_on_a_cluster_that_keeps_its_data(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("workload", ["register", "partitioner"])
 def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch, workload):
-    """The run ended in a traceback, because the client of the final reads could not connect, or
-    because a partitioner was still running when its client was closed."""
+    """The run must not end in a traceback if the client for the final reads cannot connect, or if a
+    partitioner is still running when its client is closed.
+    """
     heal = Run._heal
 
     async def heal_in_vain(run, cluster):
@@ -191,7 +198,7 @@ def test_a_cluster_that_never_recovers_gets_a_verdict(tmp_path, monkeypatch, wor
     assert json.loads((result.directory / RESULT).read_text())["verdict"] == "invalid"
 
 
-def test_an_unreadable_final_log_loses_no_write(tmp_path, monkeypatch):
+def test_an_unreadable_final_log_gives_unknown_instead_of_lost_writes(tmp_path, monkeypatch):
     async def refuse(_node):
         raise OSError("connection refused")
 
@@ -201,22 +208,22 @@ def test_an_unreadable_final_log_loses_no_write(tmp_path, monkeypatch):
     assert history_file.read(result.directory / HISTORY).incomplete == {Part.LOG}
 
 
-def test_too_little_proves_nothing(tmp_path: Path) -> None:
-    """A run with hardly any operation has not passed."""
+def test_a_run_with_too_few_operations_is_unknown(tmp_path: Path) -> None:
     result = go(tmp_path, "register", rate=2.0, workers=1)
     assert result.verdict is Verdict.UNKNOWN, why(result)
     assert "the minimum is" in why(result)
 
 
-def test_a_run_lasts_until_enough_was_done(tmp_path: Path) -> None:
-    """In the time that was asked for, this rate allows half of it."""
+def test_a_run_is_extended_until_enough_operations_have_succeeded(tmp_path: Path) -> None:
+    """At this rate, only half of the required operations fit in the requested time."""
     result = go(tmp_path, "register", rate=50.0, ok=300)
     assert result.verdict is Verdict.VALID, why(result)
     assert result.figures["ok"] >= 300
 
 
-def test_a_server_that_does_not_start_is_said_at_once(tmp_path: Path) -> None:
-    """With where its log is, and no process left behind."""
+def test_a_server_that_fails_to_start_raises_with_its_exit_status_and_log_path(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(ClusterError, match=r"n1: exited with status 78 \(see .*server.log\)"):
         go(tmp_path, "register", server={"raft.heartbeat_ms": "nonsense"})
 

@@ -1,4 +1,4 @@
-"""Which faults excuse what, for the rules of sessions and of holders."""
+"""Which anomalies the session and fencing checkers tolerate during which faults."""
 
 from __future__ import annotations
 
@@ -43,8 +43,9 @@ def _late() -> History:
         pytest.param(Fault("clock-drift", [], 5, 9), Verdict.VALID, Verdict.VALID, id="clock"),
     ],
 )
-def test_faults_excuse(fault: Fault | None, early: Verdict, late: Verdict) -> None:
-    """Dead nodes may make ends late, never early; wrong clocks may do both."""
+def test_a_long_kill_excuses_late_expiry_and_only_clock_drift_excuses_early_expiry(
+    fault: Fault | None, early: Verdict, late: Verdict
+) -> None:
     for history, verdict in ((_early(), early), (_late(), late)):
         if fault is not None:
             history.faults.append(fault)
@@ -54,8 +55,10 @@ def test_faults_excuse(fault: Fault | None, early: Verdict, late: Verdict) -> No
 @pytest.mark.parametrize(
     ("fault", "verdict"), [("pause", Verdict.INVALID), ("clock-jump", Verdict.VALID)]
 )
-def test_wrong_clocks_excuse_a_wrong_belief(fault: str, verdict: Verdict) -> None:
-    """That of a holder whose session a server has ended too early."""
+def test_a_stale_claim_to_hold_a_lock_is_excused_by_a_clock_jump_but_not_a_pause(
+    fault: str, verdict: Verdict
+) -> None:
+    """After a clock jump, a server may expire the holder's session early."""
     history = History(model="lock")
     history.add(Op("a", "acquire", "l", None, 0, 1, Outcome.OK, 1))
     history.add(Op("b", "acquire", "l", None, 2, 3, Outcome.OK, 2))

@@ -9,8 +9,7 @@ from jepsen_lite.clusters.zookeeper import ZooKeeperCluster
 
 
 @pytest.mark.needs("java", "zookeeper.jar")
-def test_the_run_directory_may_have_any_name(tmp_path):
-    """A character outside ASCII in `--out` or the working directory ended in a traceback."""
+def test_non_ascii_characters_in_the_run_directory_are_escaped_in_zoo_cfg(tmp_path):
     cluster = ZooKeeperCluster(tmp_path / "é東", 1, seed=0, first_port=ports.FIRST)
     (node,) = cluster.servers
     node.directory.mkdir(parents=True, exist_ok=True)
