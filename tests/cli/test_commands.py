@@ -1,4 +1,4 @@
-"""The commands on the tree, against a real server in memory."""
+"""The znode commands, against a real server in memory."""
 
 from __future__ import annotations
 
@@ -52,7 +52,6 @@ def test_get_prints_the_bytes() -> None:
 
 
 def test_get_as_json_has_value_and_stat() -> None:
-    """As JSON the value stands beside the whole Stat."""
     (found,) = _json(_run(CommandCluster({"/a": b"v"}), "get", "/a", "--json"))
 
     assert found["value"] == "v"
@@ -60,8 +59,9 @@ def test_get_as_json_has_value_and_stat() -> None:
 
 
 @pytest.mark.parametrize("level", list(ReadLevel))
-def test_read_level_is_passed_on(level: ReadLevel, monkeypatch) -> None:
-    """--level names what the read may miss; the default misses nothing."""
+def test_the_level_option_is_passed_on_and_defaults_to_linearizable(
+    level: ReadLevel, monkeypatch
+) -> None:
     monkeypatch.setattr(ask, "answers_of", AsyncMock(return_value=[]))
     cluster = CommandCluster({"/a": b""})
     _run(cluster, "get", "/a", "--level", level.name.lower())
@@ -101,8 +101,8 @@ def test_error_states_its_cause(error, message, capsys) -> None:
     assert report.as_json(error)["message"] == message
 
 
-def test_missing_node_has_its_own_exit_code() -> None:
-    """A script can tell "no such node" from every other refusal, and the message names the path."""
+def test_a_missing_znode_exits_with_the_no_node_code() -> None:
+    """Scripts need to distinguish a missing znode from other errors."""
     for argv in (["get", "/a"], ["stat", "/a"], ["set", "/a", "v"], ["delete", "/a"]):
         result = _run(CommandCluster(), *argv)
 
@@ -137,8 +137,8 @@ def test_set_writes_value_file_or_standard_input(tmp_path: Path) -> None:
     assert cluster.values["/a"] == (b"piped\n", 3)
 
 
-def test_set_without_a_value_erases_nothing() -> None:
-    """What is piped in without - would be lost, and the old value with it."""
+def test_set_without_a_value_is_a_usage_error_and_keeps_the_old_value() -> None:
+    """Otherwise input that is piped in without - would be lost, and the old value with it."""
     cluster = CommandCluster({"/a": b"old"})
     result = _run(cluster, "set", "/a", stdin=b"new\n")
 
@@ -149,8 +149,7 @@ def test_set_without_a_value_erases_nothing() -> None:
     assert cluster.values["/a"] == (b"", 1)
 
 
-def test_conditional_set_is_refused_with_a_hint() -> None:
-    """A version that does not match changes nothing and says how to find the right one."""
+def test_set_with_a_wrong_version_changes_nothing_and_suggests_coord_stat() -> None:
     cluster = CommandCluster({"/a": b"old"})
     result = _run(cluster, "set", "/a", "new", "--version", "5")
 
@@ -159,8 +158,7 @@ def test_conditional_set_is_refused_with_a_hint() -> None:
     assert "coord stat PATH" in result.stderr
 
 
-def test_set_creates_only_when_asked() -> None:
-    """--create writes the node whether or not it exists; with --version it makes no sense."""
+def test_set_create_creates_a_missing_znode_and_rejects_the_version_option() -> None:
     cluster = CommandCluster()
 
     assert _run(cluster, "set", "--create", "/a", "v").exit_code == 0
@@ -195,8 +193,7 @@ def test_impossible_modes_are_usage_errors(argv: list[str]) -> None:
     assert cluster.targets == []
 
 
-def test_delete_of_a_subtree_must_be_asked_for() -> None:
-    """A node with children is kept unless --recursive says otherwise; --force forgives absence."""
+def test_delete_needs_recursive_for_a_subtree_and_force_ignores_a_missing_znode() -> None:
     cluster = CommandCluster({"/a": b"", "/a/b": b""})
 
     refused = _run(cluster, "delete", "/a")
@@ -207,8 +204,7 @@ def test_delete_of_a_subtree_must_be_asked_for() -> None:
     assert _run(cluster, "delete", "-f", "/a").exit_code == 0
 
 
-def test_stat_is_readable_and_complete() -> None:
-    """People get sentences, programs get the Stat."""
+def test_stat_prints_readable_text_or_the_stat_as_json() -> None:
     cluster = CommandCluster({"/a": b"abc"})
 
     assert "3 bytes" in _run(cluster, "stat", "/a").stdout
@@ -218,8 +214,7 @@ def test_stat_is_readable_and_complete() -> None:
     )
 
 
-def test_sync_is_silent() -> None:
-    """The barrier says nothing when it is passed."""
+def test_sync_prints_nothing_except_with_json() -> None:
     assert _run(CommandCluster(), "sync").stdout == ""
     assert _json(_run(CommandCluster(), "sync", "/a", "--json")) == [{"path": "/a", "synced": True}]
 
@@ -235,8 +230,10 @@ def test_hosts_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> Non
     assert [target.timeout_s for target in cluster.targets] == [10.0, 2.0]
 
 
-def test_lost_connection_is_told_apart_from_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Code 3 and only 3 means: it may have happened."""
+def test_a_write_whose_reply_is_lost_exits_with_the_code_for_an_unknown_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only exit code 3 means that the write may have been applied."""
     cluster = CommandCluster({"/a": b""})
     cluster.replies_to_lose = 1
     cluster.before_request = lambda it: cluster.down.update(
@@ -267,7 +264,6 @@ def test_ls_lists_names() -> None:
 
 
 def test_tree_draws_the_subtree() -> None:
-    """Box characters show what is below what; values on request."""
     cluster = CommandCluster(TREE)
 
     assert _run(cluster, "tree").stdout.splitlines() == [
@@ -323,15 +319,14 @@ def test_tree_tolerates_a_concurrent_delete(kind):
     assert "├── d" in result.stdout
 
 
-def test_tree_stops_at_its_depth() -> None:
-    """What lies deeper is counted, not hidden."""
+def test_tree_depth_limits_the_output_and_counts_the_omitted_children() -> None:
     shown = _run(CommandCluster(TREE), "tree", "--depth", "1").stdout.splitlines()
 
     assert shown == ["/", "├── a (+1)", "├── d", "└── zookeeper (+2)", "3 znodes"]
 
 
 def test_tree_as_json_is_one_node_per_line() -> None:
-    """Every node with its value, root first; values that are not text in base64."""
+    """The root comes first, and binary values are in base64."""
     found = _json(_run(CommandCluster(TREE), "tree", "--json"))
 
     assert [node["path"] for node in found[:5]] == ["/", "/a", "/a/b", "/a/b/c", "/d"]
@@ -358,7 +353,7 @@ def _watch(cluster, action, *argv):
 
 
 def test_watch_prints_each_change() -> None:
-    """One line per change, with revision, kind, path, and what the value was and is."""
+    """Each line has the revision, the kind, the path, and the old and new values."""
     cluster = CommandCluster({"/a": b"", "/a/b": b"old"})
     writes = requests.Set("/a/b", b"new", -1), requests.Delete("/a/b", -1)
     lines = _watch(cluster, lambda: cluster.write(*writes), "-r", "/a", "-n2").stdout.splitlines()
@@ -380,8 +375,7 @@ def test_watch_as_json_and_with_a_count() -> None:
     assert found[0]["revision"] == cluster.nodes["/a"].stat.mzxid - 4
 
 
-def test_watch_after_a_gap_lists_afresh() -> None:
-    """Where changes are no longer kept, what exists follows, and the gap is said."""
+def test_watch_reports_a_compacted_history_and_lists_the_current_znodes() -> None:
     cluster = CommandCluster({"/a": b"v"})
 
     def open_a_gap():
@@ -409,8 +403,7 @@ def test_txn_sends_all_operations() -> None:
     assert second.operations == (requests.Delete("/a", -1),)
 
 
-def test_failed_txn_names_the_operation() -> None:
-    """Which of the operations failed, and that none of them happened."""
+def test_a_failed_txn_names_the_failed_operation_and_marks_the_rest_not_applied() -> None:
     cluster = CommandCluster({"/a": b"", "/b": b""})
     result = _run(cluster, "txn", "check /a", "check /b 7")
 
@@ -422,7 +415,7 @@ def test_failed_txn_names_the_operation() -> None:
 
 @pytest.mark.parametrize("argv", [["bogus /a"], ["set /a"]])
 def test_wrong_txn_is_a_usage_error(argv: list[str]) -> None:
-    """Nothing is sent when an operation cannot be read."""
+    """Nothing is sent if an operation cannot be parsed."""
     cluster = CommandCluster()
     result = _run(cluster, "txn", *argv)
 
@@ -431,11 +424,10 @@ def test_wrong_txn_is_a_usage_error(argv: list[str]) -> None:
     assert _run(cluster, "txn", stdin=b"").exit_code == exits.USAGE
 
 
-# --- the past -----------------------------------------------------------------------------------
+# --- history ------------------------------------------------------------------------------------
 
 
-def test_history_is_a_table() -> None:
-    """Who, when, from where, and the value; newest first, limited."""
+def test_history_lists_changes_newest_first_with_paging_by_limit_and_before() -> None:
     cluster = CommandCluster()
     peer = cluster.server.client("10.0.0.1:5")
     writes = create("/a"), put("/a", b"v"), put("/a", b"v")
@@ -455,8 +447,7 @@ def test_history_is_a_table() -> None:
     assert found["stat"]["version"] == 1
 
 
-def test_history_that_is_gone() -> None:
-    """No record is an answer too."""
+def test_history_reports_that_nothing_is_retained_after_compaction() -> None:
     cluster = CommandCluster({"/a": b""})
     cluster.compact()
 
@@ -467,8 +458,7 @@ def _ephemeral(path):
     return requests.Create(path, b"", OPEN, CreateMode.EPHEMERAL, 0)
 
 
-def test_why_session_tells_the_story() -> None:
-    """An expired session: for how long nothing was heard, who decided, what it owned."""
+def test_why_session_shows_the_timeline_and_ephemerals_of_an_expired_session() -> None:
     cluster = CommandCluster({"/leader": b""})
     cluster.set_wall_clock(lambda: 0.25)
     before, after = Peer(cluster.server, "10.0.0.1:4"), Peer(cluster.server, "10.0.0.1:5")
@@ -494,8 +484,8 @@ def test_why_session_tells_the_story() -> None:
     ]
 
 
-def test_why_session_of_an_open_one() -> None:
-    """An open session is said to be open, with its particulars; a long list is truncated."""
+def test_why_session_lists_the_ephemerals_of_an_open_session() -> None:
+    """A long list is truncated, and unreadable znodes are only counted."""
     cluster = CommandCluster({"/e": b""})
     cluster.keeps_time = False
     peer = cluster.server.client()
@@ -511,8 +501,7 @@ def test_why_session_of_an_open_one() -> None:
     assert "12 znodes that you have no permission" in hidden
 
 
-def test_why_session_of_a_closed_one() -> None:
-    """A session that its client closed did not expire."""
+def test_why_session_reports_a_session_that_its_client_closed() -> None:
     cluster = CommandCluster()
     peer = cluster.server.client()
     peer.call(requests.Close())

@@ -1,4 +1,7 @@
-"""Every command obeys its input, refuses it or warns. The walks only parse, and run nothing."""
+"""Mistakes on the command line are refused or get a warning.
+
+The tests that loop over all commands only parse the arguments, and run nothing.
+"""
 
 from __future__ import annotations
 
@@ -100,14 +103,16 @@ def parameters():
         yield from ((name.removeprefix("coord "), command, param) for param in own)
 
 
-def test_an_empty_word_for_every_parameter():
-    """`coord mirror pull /cfg "$UNSET" --delete` deleted the files of the working directory."""
+def test_an_empty_argument_gets_an_error_or_warning_unless_it_is_allowed():
+    """Otherwise `coord mirror pull /cfg "$UNSET" --delete` would delete in the working
+    directory.
+    """
     silent = {}
     for name, command, param in parameters():
         params, said = parse(command, line_of(command, **{param.name: [""]}))
         if params is not None:
             assert not param.required, (name, param)
-            # The DNS server says that it cannot save its state, and goes on answering.
+            # The DNS server reports that it cannot save its state, and keeps answering.
             assert params[param.name] in ("", ("",)) or param.name == "state_file", (name, param)
         if not said:
             silent.setdefault(name, set()).add(param.name)
@@ -115,8 +120,10 @@ def test_an_empty_word_for_every_parameter():
     assert silent == {name: set(names.split()) for name, names in EMPTY_ON_PURPOSE.items()}
 
 
-def test_every_option_twice():
-    """A second --check replaced the first, so a file that failed the first was installed."""
+def test_a_repeated_option_uses_the_last_value_unless_it_is_a_shell_command():
+    """A repeated shell command is refused: if a second --check replaced the first, a file that
+    fails the first would be installed. Most other options give a warning.
+    """
     for name, command, param in parameters():
         if isinstance(param, click.Argument) or param.multiple or not param.expose_value:
             continue
@@ -133,7 +140,7 @@ def test_every_option_twice():
 
 
 def test_no_option_takes_the_next_option_as_its_value():
-    """`--exclude $UNSET --dry-run` was not a dry run."""
+    """Otherwise `--exclude $UNSET --dry-run` would not be a dry run."""
     for name, command, param in parameters():
         if isinstance(param, click.Option) and param.flag_value != "":
             params, said = parse(command, [param.opts[0], "--help", *line_of(command)])
@@ -141,8 +148,8 @@ def test_no_option_takes_the_next_option_as_its_value():
             assert "needs a value" in said
 
 
-def test_the_options_of_every_wrapped_program():
-    """`coord lock /l psql -h db1` printed the help, ran nothing and exited with 0."""
+def test_options_of_a_wrapped_program_without_a_double_dash_get_an_error_or_warning():
+    """Otherwise `coord lock /l psql -h db1` would print the help, run nothing and exit with 0."""
     wrappers = {
         name: command
         for name, command, param in parameters()
@@ -160,7 +167,7 @@ def test_the_options_of_every_wrapped_program():
             assert (params is not None) == own.startswith(("--timeout", "-- "))
 
 
-def test_every_group_says_where_options_go():
+def test_an_option_before_a_subcommand_gets_a_hint_to_put_it_after():
     for name, command in commands():
         if isinstance(command, click.Group) and name != "coord services":  # Its default is list.
             assert "go after its name" in parse(command, ["--level", "stale", "list"])[1], name
@@ -196,12 +203,12 @@ def test_a_host_after_the_help_option_is_refused():
         assert CliRunner().invoke(root, line, obj=unreachable).exit_code == code
 
 
-def test_a_negative_value_gets_a_remedy():
+def test_a_negative_value_gets_a_hint_to_use_a_double_dash():
     assert "Write -- before" in parse_line("set /a -5")[1]
 
 
-def test_an_empty_hosts_variable_is_named(monkeypatch):
-    """`COORD_HOSTS=$UNSET coord delete /a` silently went to the local server."""
+def test_an_empty_coord_hosts_is_reported_unless_hosts_is_given(monkeypatch):
+    """Otherwise `COORD_HOSTS=$UNSET coord delete /a` would silently use the local server."""
     monkeypatch.setenv("COORD_HOSTS", "")
 
     assert "COORD_HOSTS" in parse_line("delete /a")[1]
@@ -225,7 +232,7 @@ def test_json_warnings_do_not_wait_for_the_end_of_a_long_command(line, coord_clu
     ("name", "meant"),
     [("HOST", "HOSTS"), ("ENDPOINTS", "HOSTS"), ("TLSDIR", "TLS_DIR"), ("AUTHFILE", "AUTH_FILE")],
 )
-def test_a_misspelled_variable(name, meant, monkeypatch):
+def test_a_misspelled_variable_gets_a_warning_unless_the_option_is_given(name, meant, monkeypatch):
     monkeypatch.setenv(f"COORD_{name}", "file")
     Path("file").write_text("digest:alice:secret")
 
@@ -261,7 +268,7 @@ def test_a_pull_never_deletes_in_the_root_directory():
     assert "DIR cannot be /" in result.stderr
 
 
-def test_first_errors_name_a_remedy(coord_cluster):
+def test_common_beginner_errors_suggest_an_option_or_command(coord_cluster):
     runner = CliRunner(env={"COORD_HOSTS": coord_cluster.hosts})
 
     assert "--create" in runner.invoke(root, "set /a v").stderr
@@ -270,8 +277,8 @@ def test_first_errors_name_a_remedy(coord_cluster):
     assert "coord dev" in CliRunner().invoke(root, "get /a", obj=unreachable).stderr
 
 
-def test_every_long_option_with_one_dash():
-    """`-output=x` wrote the file utput=x, and `-recursive` was reported as the option -e."""
+def test_a_long_option_with_one_dash_is_refused_with_the_correct_spelling():
+    """Otherwise `-output=x` would write the file utput=x, and `-recursive` would fail on -e."""
     for name, command in commands():
         for flag in (it for param in command.params for it in param.opts if it.startswith("--")):
             for word in (flag[1:], f"{flag[1:]}=1"):
@@ -294,7 +301,7 @@ def test_every_long_option_with_one_dash():
         ("services register file", "'coord register'"),
     ],
 )
-def test_the_words_of_other_tools_get_a_remedy(line, remedy):
+def test_options_and_commands_of_other_tools_get_a_suggestion(line, remedy):
     result = CliRunner().invoke(root, line, obj=unreachable)
 
     assert result.exit_code == 2
@@ -312,7 +319,7 @@ def test_the_words_of_other_tools_get_a_remedy(line, remedy):
         ("check /k||set /k a||set /l b||set /m c", False),
     ],
 )
-def test_a_transaction_with_the_failure_block_of_etcdctl(text, warns):
+def test_a_transaction_with_an_etcdctl_failure_block_gets_a_warning(text, warns):
     said = []
 
     assert len(txn_syntax.parse(text.split("|"), said.append)) == text.count("/")
@@ -323,7 +330,7 @@ def test_a_transaction_with_the_failure_block_of_etcdctl(text, warns):
     ("value", "warns"),
     [("@names.txt", True), ("--lease=1", True), ("'--lease=1'", False), ("@daily", False)],
 )
-def test_a_value_in_a_transaction_that_looks_like_a_file_or_an_option(value, warns):
+def test_a_txn_value_that_looks_like_a_file_or_an_option_gets_a_warning(value, warns):
     said = []
 
     assert txn_syntax.parse_line(f"set /k {value}", said.append).data == value.strip("'").encode()
@@ -347,7 +354,7 @@ def test_file_names_and_wildcards_stay_literal_with_a_warning(coord_cluster):
     assert run("role grant app write /a").stderr == ""
 
 
-def test_create_mentions_its_input_without_reading_or_waiting(coord_cluster):
+def test_create_without_a_value_warns_of_pending_stdin_without_reading_it(coord_cluster):
     script = f"""
         coord() {{ {shlex.quote(sys.executable)} -m coord "$@"; true; }}
         printf '/a\\n/b\\n' | tee file | while read path; do coord create $path; done
@@ -387,7 +394,7 @@ def test_turning_an_empty_znode_into_a_lock_gets_one_warning(line, coord_cluster
     assert "warning" not in hold("/key") + hold("/new")
 
 
-def test_only_a_lock_that_may_wait_outlasts_a_timeout(coord_cluster, monkeypatch):
+def test_lock_continues_after_a_request_timeout_but_fails_with_wait_0(coord_cluster, monkeypatch):
     async def time_out(*_):
         monkeypatch.setattr(Client, "exists", exists)  # The lock itself needs this method.
         raise OperationTimeoutError("no reply")

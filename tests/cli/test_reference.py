@@ -25,8 +25,7 @@ def _sections(name):
     return dict(each.split("\n", 1) for each in text.split("\n## ")[1:])
 
 
-def test_commands():
-    """Each command has a section, and each of its own options is named there."""
+def test_every_command_has_a_section_that_names_its_options():
     text = "".join(page.read_text(encoding="utf-8") for page in COMMAND_PAGES.glob("*.md"))
     sections = dict(each.split("\n", 1) for each in re.split(r"\n#+ ", text))
 
@@ -37,15 +36,15 @@ def test_commands():
         assert f"Usage: `{name}" in sections[name]
 
 
-def test_help():
-    """Each command and option has the help from which its reference is generated."""
+def test_every_command_and_option_has_help_text():
+    """The reference is generated from the help text."""
     for name, command in commands():
         assert command.help, name
         assert all(each.help for each in command.params if isinstance(each, click.Option)), name
 
 
-def test_common_options():
-    """The table has exactly the options that the commands' sections leave out."""
+def test_the_table_of_common_options_matches_the_commands():
+    """The sections of the individual commands omit these options."""
     listed = set(re.findall(r"(?m)^\| `(--[a-z-]+)[` ]", PAGE))
 
     assert listed == {each.opts[0] for each in config.CONNECTION_PARAMS}
@@ -55,7 +54,7 @@ def test_common_options():
 
 
 @pytest.mark.parametrize("kind", config.KINDS)
-def test_agent_keys(kind):
+def test_every_key_of_an_agent_task_is_documented(kind):
     """A task's options are generated from their help, and the page explains its arguments."""
     section = _sections("agent-file")[f"`[[{kind}]]`"]
     command = getattr(importlib.import_module(f"coord.cli.agent.{kind}"), config.KINDS[kind])
@@ -65,7 +64,7 @@ def test_agent_keys(kind):
         assert not isinstance(param, click.Option) or param.help, key
 
 
-def test_environment_variables():
+def test_the_reference_lists_exactly_the_environment_variables_in_use():
     """COORD_PARENT_FD is internal to ``coord dev``."""
     used = {
         name
@@ -77,8 +76,7 @@ def test_environment_variables():
     assert set(re.findall(r"`(COORD_\w+)`", PAGE)) == used - {"COORD_PARENT_FD"}
 
 
-def test_exit_codes():
-    """This includes the server's."""
+def test_the_reference_lists_exactly_the_exit_codes_of_commands_and_server():
     values = [*vars(exits).values(), *vars(failures).values()]
 
     assert set(re.findall(r"(?m)^\| (\d+) \|", PAGE)) == {str(v) for v in values if type(v) is int}

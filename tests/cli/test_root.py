@@ -34,8 +34,7 @@ def test_help_lists_every_command() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in COMMANDS if name != "serve"])
-def test_each_command_explains_itself(name: str) -> None:
-    """Every command of the table exists, under its name, and has help for all its options."""
+def test_each_command_loads_under_its_name_and_prints_its_help(name: str) -> None:
     command = root.get_command(click.Context(root), name)
     assert command is not None
     shown = CliRunner().invoke(root, [name, "--help"])
@@ -46,8 +45,7 @@ def test_each_command_explains_itself(name: str) -> None:
     assert "\\b" not in shown.output
 
 
-def test_blocks_of_a_help_text_keep_their_lines() -> None:
-    """What is laid out in columns is shown as it was written."""
+def test_preformatted_blocks_in_a_help_text_are_not_rewrapped() -> None:
     txn = CliRunner().invoke(root, ["txn", "--help"]).output
     acl = CliRunner().invoke(root, ["acl", "set", "--help"]).output
 
@@ -56,7 +54,6 @@ def test_blocks_of_a_help_text_keep_their_lines() -> None:
 
 
 def test_help_of_root_imports_no_command() -> None:
-    """Listing the commands costs no import of theirs."""
     for name in [name for name in sys.modules if name == "coord.cli.data.txn"]:
         del sys.modules[name]
     CliRunner().invoke(root, ["--help"])
@@ -64,8 +61,7 @@ def test_help_of_root_imports_no_command() -> None:
     assert "coord.cli.data.txn" not in sys.modules
 
 
-def test_unknown_command_suggests_one() -> None:
-    """A typing error is answered with the closest name, as a usage error."""
+def test_a_mistyped_command_is_a_usage_error_that_suggests_the_closest_name() -> None:
     shown = CliRunner().invoke(root, ["statsu"])
 
     assert shown.exit_code == exits.USAGE
@@ -73,9 +69,9 @@ def test_unknown_command_suggests_one() -> None:
 
 
 @pytest.mark.parametrize(("module", "extra"), EXTRA_OF_MODULE.items())
-def test_missing_extra_is_named(module: str, extra: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A command whose dependency is not installed says which extra brings it."""
-
+def test_a_missing_dependency_is_reported_with_the_extra_to_install(
+    module: str, extra: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def missing(_name: str) -> NoReturn:
         raise ModuleNotFoundError(f"No module named {module!r}", name=f"{module}.sub")
 
@@ -86,9 +82,9 @@ def test_missing_extra_is_named(module: str, extra: str, monkeypatch: pytest.Mon
     assert f"wheel or checkout, run: pip install 'PATH[{extra}]'" in shown.output
 
 
-def test_missing_module_of_ours_is_a_fault(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only packages of extras are explained away; a broken installation shows itself."""
-
+def test_a_missing_coord_module_is_raised_and_not_reported_as_a_missing_extra(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def missing(_name: str) -> NoReturn:
         raise ModuleNotFoundError("No module named 'coord.gone'", name="coord.gone")
 
@@ -116,8 +112,7 @@ def test_path_is_checked_before_anything_is_sent() -> None:
     assert "it must start with /" in shown.output
 
 
-def test_unreachable_service_is_unavailable() -> None:
-    """Nobody listens: exit 69, one line why, one line what to do; as JSON on request."""
+def test_status_exits_with_69_and_the_cause_if_no_server_is_reachable() -> None:
     options = ["--hosts", "127.0.0.1:1"]  # Windows takes two seconds to refuse a connection.
     shown = CliRunner().invoke(root, ["status", *options])
     as_json = CliRunner().invoke(root, ["status", "--json", *options])
@@ -149,7 +144,7 @@ def test_version_needs_no_service() -> None:
         ("help set", "set --help"),
     ],
 )
-def test_words_of_other_tools_suggest_the_command(typed, meant) -> None:
+def test_a_command_name_of_another_tool_suggests_the_coord_command(typed, meant) -> None:
     shown = CliRunner().invoke(root, typed.split())
 
     assert shown.exit_code == exits.USAGE
@@ -213,8 +208,10 @@ def test_output_to_a_full_disk_gives_one_line_and_no_traceback(words, monkeypatc
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
 @pytest.mark.parametrize(("words", "unbuffered"), [("version", "1"), ("no-such-command", "")])
-def test_a_full_disk_has_its_exit_code_if_the_message_is_lost_too(words, unbuffered, monkeypatch):
-    """A successful write exited with 1, which promises that nothing was changed."""
+def test_the_exit_code_is_70_if_both_stdout_and_stderr_are_on_a_full_disk(
+    words, unbuffered, monkeypatch
+):
+    """Exit code 1 promises that nothing was changed, which is wrong after a successful write."""
     monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     command = ["sh", "-c", f'"$0" -m coord {words} >/dev/full 2>&1', sys.executable]
 

@@ -79,8 +79,8 @@ def _after(seconds):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
-def test_a_command_waits_out_a_stall_but_not_a_single_server(run, command):
-    """`coord backup --timeout 60` gave up after 2 s."""
+def test_a_command_waits_for_a_stalled_cluster_but_not_for_one_stalled_server(run, command):
+    """The wait lasts up to --timeout."""
     assert run(command, STALL_S, STALL_S + 1, STALL_S) == (0, _after(STALL_S))
     assert run(command, SILENT, SILENT, SILENT) == (exits.UNAVAILABLE, _after(TIMEOUT_S))
     assert run(command, STALL_S, STALL_S, DEAD)[1] == _after(STALL_S)
@@ -99,7 +99,7 @@ def test_a_command_that_needs_a_leader_waits_for_the_election_after_a_stall(run,
 
 @pytest.mark.parametrize("command", NEED_LEADER)
 def test_a_server_without_a_leader_does_not_end_the_wait_for_the_others(run, command):
-    """When the network of a server's host stalls, that server still answers."""
+    """When the network of a server's host stalls, that server still replies."""
     stall_s = 2 * SOON_S
 
     assert run(command, 0, stall_s, stall_s, elected_s=stall_s) == (0, _after(stall_s))
@@ -116,7 +116,7 @@ def test_a_diagnosis_waits_for_an_election_only_after_a_stall(run, command):
 
 
 def test_only_a_membership_change_waits_for_the_voters_to_become_ready(run):
-    """Just after an election, it was refused because "the cluster would stop"."""
+    """Just after an election, the change would be refused because "the cluster would stop"."""
     ready_s = 2 * SOON_S
 
     assert run("member demote 2 --dry-run", 0, 0, 0, ready_s=ready_s) == (0, _after(ready_s))
@@ -124,13 +124,13 @@ def test_only_a_membership_change_waits_for_the_voters_to_become_ready(run):
 
 
 @pytest.mark.parametrize("command", ["status", *NEED_LEADER])
-def test_a_refused_login_is_an_answer(run, command):
+def test_a_refused_login_counts_as_a_reply_and_ends_the_wait(run, command):
     refusal = NoAuthError("log in").because(Cause.LOGIN_REQUIRED)
 
     assert run(command, refusal, refusal, SILENT)[1] == _after(0)
 
 
-def test_a_long_timeout_does_not_prolong_the_wait_of_status(run):
+def test_a_long_timeout_does_not_prolong_status_wait(run):
     assert run("status --wait 1ms", SILENT, SILENT, SILENT)[1] < STALL_S
 
 
@@ -141,7 +141,7 @@ def test_a_long_timeout_does_not_prolong_the_wait_of_status(run):
 def test_an_export_waits_for_an_election(
     coord_cluster, monkeypatch, tmp_path, closed, timeout, code
 ):
-    """It uses ZooKeeper's protocol, in which a server without a leader closes the connection."""
+    """Export uses ZooKeeper's protocol, in which a leaderless server closes the connection."""
     connect, attempts = wire.Connection, itertools.count()
 
     def electing(*arguments):

@@ -22,8 +22,7 @@ def _run(*words, **options):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_settings(tmp_path, encoding):
-    """Units, capitals, a byte order mark and CRLF give the clean form's values."""
+def test_a_config_file_may_have_units_capitals_a_bom_and_crlf(tmp_path, encoding):
     file = tmp_path / "coord.toml"
     text = (
         f"node.id = 1\r\nnode.dir = '{tmp_path}'\r\ncluster.initial = '1=127.0.0.1:2281'\r\n"
@@ -39,13 +38,12 @@ def test_settings(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "seconds"), [("5s", 5), ("2 minutes", 120), ("1_000", 1_000), ("inf", math.inf)]
 )
-def test_timeouts(text, seconds):
-    """Units work, and so does every form of a plain number."""
+def test_a_duration_may_have_a_unit_or_be_a_plain_number(text, seconds):
     assert DurationType(high_s=math.inf).convert(text, None, None) == seconds
 
 
-def test_trailing_slash():
-    """It is ignored, except where it could stand for a missing name."""
+def test_a_trailing_slash_is_ignored_except_in_a_delete_or_sequential_create():
+    """In a delete it is refused, because it could stand for a missing name."""
     assert PATH.convert("/config/", None, None) == "/config"
     assert parse_line("set /config/ x").path == "/config"
     assert parse_line("create -s /queue/ x").path == "/queue/"
@@ -61,26 +59,22 @@ def test_invalid_hosts_are_a_usage_error():
     assert "--hosts" in result.output
 
 
-def test_transaction_encodings():
-    """A byte order mark is not part of the first operation; another encoding is named."""
+def test_txn_accepts_utf_16_with_a_bom_and_reports_invalid_utf_8():
     assert "'nonsense'" in _run("txn", input="check /a\r\nnonsense".encode("utf-16")).output
     assert "UTF-8 (line 2)" in _run("txn", input="check /a\nset /a é".encode("latin-1")).output
 
 
-def test_version_flag():
-    """It prints what the command prints."""
+def test_the_version_option_prints_the_same_as_the_version_command():
     assert _run("--version").output == _run("version").output != ""
 
 
-def test_a_posix_command_on_windows(monkeypatch):
-    """It names the platforms instead of printing a traceback."""
+def test_a_posix_only_command_on_windows_names_the_supported_platforms(monkeypatch):
     missing = ModuleNotFoundError(name="fcntl")
     monkeypatch.setattr("coord.cli.root.importlib", Mock(import_module=Mock(side_effect=missing)))
     assert "'coord lock' needs Linux or macOS" in _run("lock", "/a", "true").output
 
 
-def test_a_server_accepts_its_own_name(tmp_path):
-    """The name under which it is listed needs no entry in node.http_names; a peer's name does."""
+def test_http_names_include_the_servers_own_host_name_but_not_a_peers(tmp_path):
     settings = {
         "node.id": 1,
         "node.dir": str(tmp_path),

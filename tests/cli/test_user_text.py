@@ -119,7 +119,6 @@ async def coord():
     ],
 )
 async def test_commands_escape_user_text(coord, command):
-    """With and without --json."""
     for form in (command, f"{command} --json"):
         assert_escaped(await asyncio.to_thread(on_terminal, lambda form=form: coord(form)))
 
@@ -134,7 +133,7 @@ async def test_get_escapes_on_a_terminal_only(coord, capsysbinary):
 
 
 def test_notes_errors_and_changes_are_escaped():
-    """Also where the line has colours of its own."""
+    """This also holds for lines that coord itself colours."""
     change = WatchChange(ChangeKind.DATA, PATH, None, TEXT.encode(), None, TEXT.encode())
     assert_escaped(change_line(1, change))
     assert_escaped(on_terminal(lambda: output.note(TEXT)))
@@ -145,19 +144,17 @@ def test_notes_errors_and_changes_are_escaped():
 @pytest.mark.parametrize(
     "fields", [{"msg": TEXT}, {"client": TEXT}, {"exc_info": (OSError, OSError(TEXT), None)}]
 )
-def test_server_logs_are_escaped(formatter, fields):
-    """In the event, its fields and its exception."""
+def test_server_logs_escape_the_message_its_fields_and_its_exception(formatter, fields):
     assert_escaped(formatter.format(logging.makeLogRecord({"levelname": "INFO", **fields})))
 
 
 def test_client_logs_are_escaped(caplog):
-    """With any handler that the application installs."""
+    """This must hold with any handler that the application installs."""
     logging.getLogger("coord_client").warning("refused: %s", NoNodeError(TEXT))
     assert_escaped(caplog.text)
 
 
-def test_four_letter_words_are_escaped():
-    """Those that list paths."""
+def test_paths_in_the_replies_to_four_letter_words_are_escaped():
     watches = WatchInfo((Watching(1, PATH),))
     assert_escaped(listings.wchc(watches))
     assert_escaped(listings.wchp(watches))
@@ -165,7 +162,7 @@ def test_four_letter_words_are_escaped():
 
 
 def test_every_control_character_is_escaped():
-    """By Unicode's classification; JSON still decodes to the original."""
+    """Unicode's classification defines the set. JSON still decodes to the original text."""
     explicit = {"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"}
     controls = "\udc9b" + "".join(
         char
@@ -182,5 +179,5 @@ def test_every_control_character_is_escaped():
     "text", ["Zürich", "東京\u3000駅", "שלום", "می\u200cرود", "👩\u200d💻", "C:\\a"]
 )
 def test_ordinary_text_is_unchanged(text):
-    """Including the joiners and spaces that scripts and emoji need."""
+    """This includes the joiners and spaces that some writing systems and emoji need."""
     assert printable(text) == output.shown(text.encode()) == text

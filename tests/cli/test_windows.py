@@ -1,4 +1,4 @@
-"""The commands in an interpreter from which what Windows lacks has been removed."""
+"""The commands on a simulated Windows: an interpreter without the POSIX-only features."""
 
 from __future__ import annotations
 
@@ -19,8 +19,7 @@ PORTABLE = {*SECTIONS["Znodes"], *SECTIONS["Security"], "services", "status"} - 
 
 
 @pytest.mark.slow
-def test_each_command_works_or_names_the_platforms(coord_cluster):
-    """`coord dev` and `coord agent` used to end in an AttributeError."""
+def test_each_command_works_or_reports_that_it_needs_linux_or_macos(coord_cluster):
     lines = [f"{name} --help" for name in COMMANDS]
     lines += [
         f"{line} --hosts {coord_cluster.hosts}" for line in ("create /a v", "get /a", "status")
@@ -38,7 +37,7 @@ def test_each_command_works_or_names_the_platforms(coord_cluster):
 
 
 def test_values_are_not_expanded(monkeypatch):
-    """Click expands ~, variables and patterns unless it is given the arguments."""
+    """On Windows, Click expands ~, variables and patterns unless it is given the arguments."""
     given = []
     monkeypatch.setenv("HOME", "/ann")
     monkeypatch.setattr(main, "os", SimpleNamespace(name="nt", path=os.path))

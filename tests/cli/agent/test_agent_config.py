@@ -1,4 +1,4 @@
-"""The agent's file and its process."""
+"""The agent's configuration file: parsing, error messages and reloading."""
 
 from __future__ import annotations
 
@@ -82,21 +82,19 @@ def load(tmp_path):
     ],
 )
 def test_errors_name_their_line(load, text, expected):
-    """Syntax errors, unknown keys and bad values all point at the place to fix."""
     with pytest.raises(ConfigError, match=re.escape(expected)):
         load(text)
 
 
-def test_equivalent_spellings(load):
-    """Rewriting a table without changing its meaning restarts nothing."""
+def test_equivalent_spellings_give_equal_tasks(load):
+    """Otherwise a reload would restart a task whose table was only reformatted."""
     first = load(f"{WEB}tag = 'a'\ncheck_tcp = '10.0.0.1:80'\ndrain_time = 60")
     second = load(f"{WEB}tags = ['a']\ncheck.tcp = true\ndrain-time = '1m'\nbackup = false")
 
     assert first.tasks == second.tasks
 
 
-def test_vip_tables_with_one_path_move_together(load):
-    """They mean the same as one table with several addresses."""
+def test_vip_tables_with_the_same_path_equal_one_table_with_several_addresses(load):
     both = '["10.0.0.1/24", "2001:db8::1/64@eth1"]'
     one = VIP.replace('"10.0.0.1/24"', both)
     tasks = load(VIP + VIP6.replace("eth0", "eth1")).tasks
@@ -108,16 +106,14 @@ def test_vip_tables_with_one_path_move_together(load):
     ]
 
 
-def test_tasks_that_only_look_alike(load, tmp_path):
-    """One port may serve two addresses, but one file cannot have two names and two writers."""
+def test_tasks_may_share_a_port_on_different_addresses_but_not_a_dest_file(load, tmp_path):
     assert len(load("[[dns]]\n[[dns]]\nlisten = '127.0.0.2:8600'").tasks) == 2
     (tmp_path / "t.j2").write_text("one")
     with pytest.raises(ConfigError, match="render out already uses the file"):
         load(RENDER + RENDER.replace('"out"', '"./out"') + "mode = '600'")
 
 
-def test_values_are_never_options(load):
-    """A value that starts with a dash stays a value."""
+def test_values_that_start_with_a_dash_are_not_parsed_as_options(load):
     text = CRON.replace('"true"', '["--keep", "--", "1"]') + "identity = '--keep'"
     settings = load(text).tasks[0].task.settings
 
@@ -125,7 +121,7 @@ def test_values_are_never_options(load):
 
 
 def test_connection_settings(load, tmp_path):
-    """Files are relative to the configuration, and the command line overrides it."""
+    """File paths are relative to the configuration file, and options override its settings."""
     (tmp_path / "auth").write_text("digest:a:b\n")
     text = "hosts = ['a:1', 'b:2/app']\ntimeout = 3\nauth_file = 'auth'\n[dns]"
     target = load(text).target
@@ -136,7 +132,7 @@ def test_connection_settings(load, tmp_path):
 
 
 def test_templates(load, tmp_path):
-    """A changed template changes the task, and a broken one is reported with both lines."""
+    """A changed template changes the task. A syntax error names the line in both files."""
     (tmp_path / "t.j2").write_text("one")
     first = load(RENDER).tasks
     (tmp_path / "t.j2").write_text("two")
@@ -210,8 +206,8 @@ async def test_reload_and_stop(coord_cluster, tmp_path):
         await agent.communicate()
 
 
-def test_the_local_socket_is_the_default_of_hosts(load, monkeypatch):
-    """The agent ignored the variable that every other command uses."""
+def test_hosts_defaults_to_coord_local_socket(load, monkeypatch):
+    """The agent must use the same variable as every other command."""
     monkeypatch.delenv("COORD_HOSTS", raising=False)
     monkeypatch.setenv("COORD_LOCAL_SOCKET", "/run/coord.sock")
 
@@ -221,7 +217,7 @@ def test_the_local_socket_is_the_default_of_hosts(load, monkeypatch):
 
 
 def test_a_directory_does_not_hide_a_shipped_template(load, tmp_path, monkeypatch):
-    """Checking a director's file failed in /etc, which has the directory keepalived."""
+    """For example, /etc has a directory with the name of the template `keepalived`."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "prometheus").mkdir()
 
@@ -252,8 +248,8 @@ EDITS = {
 
 
 @pytest.mark.parametrize(("old", "new", "moved"), EDITS.values(), ids=EDITS)
-def test_an_address_that_changes_its_election_is_reported(load, old, new, moved):
-    """Two hosts held the address, and neither warned."""
+def test_an_edit_that_moves_a_vip_to_another_election_gives_a_warning(load, old, new, moved):
+    """A host with the old file and a host with the new one could both hold the address."""
     events = []
     warn_of_moves(load(old).vip_elections, load(new).vip_elections, Report(events.append))
     reported = [address for each in events for address in each.fields["addresses"]]

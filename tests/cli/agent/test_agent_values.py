@@ -1,4 +1,4 @@
-"""Values in the agent's file keep the meaning that their author saw."""
+"""Parsing and validation of single values in the agent's configuration file."""
 
 from __future__ import annotations
 
@@ -42,6 +42,6 @@ def test_decimals_keep_their_digits(settings):
     ],
 )
 def test_errors_name_the_key_at_fault(settings, lines, expected):
-    """Also if the bad value resembles the address or the port on another line."""
+    """The bad value may resemble the address or the port on another line."""
     with pytest.raises(ConfigError, match=re.escape(expected)):
         settings(WEB + lines)

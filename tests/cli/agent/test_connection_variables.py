@@ -18,8 +18,8 @@ def exported(auth_file):
     return context[CONNECTION_VARIABLES]
 
 
-def test_commands_get_the_name_of_the_credentials_file(tmp_path, monkeypatch):
-    """It must work from another directory. Reading a pipe again would block the command."""
+def test_commands_get_the_absolute_path_of_the_auth_file_unless_it_is_a_pipe(tmp_path, monkeypatch):
+    """A command may run in another directory, and would block on reading a pipe again."""
     monkeypatch.chdir(tmp_path)
     Path("auth").write_text("digest:ann:secret")
     os.mkfifo("pipe")

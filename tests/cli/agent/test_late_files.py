@@ -1,4 +1,4 @@
-"""An agent that starts before the files that it names have arrived."""
+"""An agent that starts before the files named in its configuration exist."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def wait_status(condition):
 
 
 def deliver():
-    """Create all that the tasks of LATE_TASKS and LATE_PROGRAMS wait for."""
+    """Create all the files that the tasks of LATE_TASKS and LATE_PROGRAMS wait for."""
     Path("new").mkdir()
     for name, text in {"t.j2": "text", "ocf": OCF_AGENT, "run": "#!/bin/sh\nsleep 600"}.items():
         Path("new", name).write_text(text)
@@ -107,8 +107,8 @@ def deliver():
 
 
 @pytest.mark.integration
-def test_each_task_waits_for_its_own_files(start, coord_cluster):
-    """One missing file ended the agent with a code that systemd does not retry."""
+def test_a_missing_file_delays_only_the_task_that_needs_it(start, coord_cluster):
+    """The agent must not exit, because systemd does not retry after a configuration error."""
     late = LATE_TASKS | LATE_PROGRAMS
     agent = start(f"hosts = '{coord_cluster.hosts}'\n{WEB}{''.join(late.values())}")
     tasks = wait_status(lambda it: it["tasks"]["register web"]["ok"])["tasks"]
@@ -130,8 +130,7 @@ def test_each_task_waits_for_its_own_files(start, coord_cluster):
 
 
 @pytest.mark.integration
-def test_dns_answers_on_the_addresses_that_it_can_have(start, coord_cluster):
-    """One address that could not be bound took the others down."""
+def test_dns_listens_on_the_other_addresses_while_one_cannot_be_bound(start, coord_cluster):
     with socket.create_server((HOST, free_port())) as taken:
         listen = [f"{HOST}:{taken.getsockname()[1]}", f"{HOST}:{(port := free_port())}"]
         start(f"hosts = '{coord_cluster.hosts}'\n[[dns]]\nlisten = {listen}")
@@ -144,8 +143,7 @@ def test_dns_answers_on_the_addresses_that_it_can_have(start, coord_cluster):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("is_in_file", [True, False])
-def test_the_agent_waits_for_its_token(start, coord_cluster, is_in_file):
-    """The path may also come from the unit's environment."""
+def test_the_agent_waits_for_a_missing_token_file(start, coord_cluster, is_in_file):
     line, variables = (
         ("auth_file = 'token'", {}) if is_in_file else ("", {"COORD_AUTH_FILE": "token"})
     )
@@ -161,7 +159,7 @@ def test_the_agent_waits_for_its_token(start, coord_cluster, is_in_file):
 
 
 @pytest.mark.integration
-def test_a_rotation_and_a_later_reload_restart_no_task(start, coord_cluster):
+def test_a_token_rotation_and_a_later_reload_restart_no_task(start, coord_cluster):
     def operate(*words):
         return coord(*words, "--hosts", coord_cluster.hosts).stdout
 
@@ -179,8 +177,8 @@ def test_a_rotation_and_a_later_reload_restart_no_task(start, coord_cluster):
 
 
 @pytest.mark.integration
-def test_a_reload_applies_a_rotation_that_was_rolled_back(start, coord_cluster):
-    """The file was again as at the start, so the agent kept the other user's login."""
+def test_a_reload_restarts_tasks_after_a_credential_rotation_is_rolled_back(start, coord_cluster):
+    """The file has its original content again, but the agent is logged in as the other user."""
 
     def operate(*words):
         return coord(*words, "--hosts", coord_cluster.hosts).stdout
@@ -201,8 +199,9 @@ def test_a_reload_applies_a_rotation_that_was_rolled_back(start, coord_cluster):
 
 
 @pytest.mark.slow
-def test_an_agent_that_waits_has_metrics_and_drains_and_stops(start, monkeypatch, tmp_path):
-    """It has no connection yet."""
+def test_an_agent_waiting_for_tls_files_serves_metrics_deregisters_and_stops(
+    start, monkeypatch, tmp_path
+):
     monkeypatch.setattr("coord.cli.agent.status.SERVICE_DIRECTORY", tmp_path)
     port = free_port()
     agent = start(f"tls_dir = 'late'\nmetrics_listen = '127.0.0.1:{port}'\n{WEB}")
@@ -221,7 +220,7 @@ def test_an_agent_that_waits_has_metrics_and_drains_and_stops(start, monkeypatch
 
 
 @pytest.mark.integration
-def test_certificates_may_arrive_one_by_one(start, tmp_path, request):
+def test_the_agent_waits_for_tls_files_that_appear_one_by_one(start, tmp_path, request):
     """With only the CA, the settings are valid, but the server refuses the agent."""
     assert coord("certs", "init", "--server", f"1={HOST}", "--client", "agent").exit_code == 0
     cluster = Cluster(tmp_path, 1)
@@ -249,8 +248,8 @@ def test_certificates_may_arrive_one_by_one(start, tmp_path, request):
         f"tls_dir = 'late'\n{WEB}",
     ],
 )
-def test_the_check_names_what_a_start_would_wait_for(text):
-    """The path may be mistyped."""
+def test_the_check_option_fails_on_a_missing_file_or_owner(text):
+    """The agent would wait for it at startup, but the name may be mistyped."""
     FILE.write_text(text)
     result = coord("agent", "--config", str(FILE), "--check")
 
@@ -260,8 +259,8 @@ def test_the_check_names_what_a_start_would_wait_for(text):
 
 
 @pytest.mark.parametrize("text", LATE_PROGRAMS.values())
-def test_the_check_warns_of_a_missing_program(text):
-    """Released files that are checked on another host stay valid."""
+def test_the_check_option_only_warns_of_a_missing_program(text):
+    """The configuration may be checked on a host where the program is not installed."""
     FILE.write_text(text)
     result = coord("agent", "--config", str(FILE), "--check")
 
@@ -269,8 +268,7 @@ def test_the_check_warns_of_a_missing_program(text):
     assert "late/run is not an executable file" in result.stderr
 
 
-def test_a_missing_file_does_not_excuse_a_mistake():
-    """Waiting would not cure it."""
+def test_an_invalid_value_is_rejected_even_while_files_are_missing():
     FILE.write_text(f"tls_dir = 'late'\n{LATE_TASKS['render a']}{WEB}weight = 0")
 
     with pytest.raises(ConfigError, match="weight"):
@@ -287,8 +285,8 @@ def test_a_missing_file_does_not_excuse_a_mistake():
         (RENDER.format("prometheus", "."), "", "is a directory"),
     ],
 )
-def test_a_mistake_that_no_file_can_cure_fails_the_start(monkeypatch, text, variable, message):
-    """The agent waited for ever, or crashed."""
+def test_errors_other_than_a_missing_file_fail_at_startup(monkeypatch, text, variable, message):
+    """Otherwise the agent would wait forever or crash."""
     monkeypatch.setenv("COORD_AUTH", variable)
     FILE.write_text(text)
 
@@ -296,8 +294,8 @@ def test_a_mistake_that_no_file_can_cure_fails_the_start(monkeypatch, text, vari
         config.load(FILE, {}, may_wait=True)
 
 
-def test_invalid_credentials_from_a_pipe_fail_the_start():
-    """The next attempt found the pipe empty, and the agent connected without credentials."""
+def test_invalid_credentials_from_a_pipe_fail_at_startup():
+    """A retry would find the pipe empty, and the agent would connect without credentials."""
     FILE.write_text(WEB)
     reading, writing = os.pipe()
     os.write(writing, b"digest:ann\n")
@@ -307,8 +305,8 @@ def test_invalid_credentials_from_a_pipe_fail_the_start():
         config.load(FILE, {"auth_file": Path(f"/dev/fd/{reading}")}, may_wait=True)
 
 
-def test_a_wait_does_not_check_the_running_tasks_again():
-    """The agent exited if the directory of another task was gone for a moment."""
+def test_polling_for_missing_files_does_not_revalidate_running_tasks():
+    """Otherwise the agent would exit if another task's directory were briefly missing."""
     Path("run").mkdir()
     FILE.write_text(WEB + RENDER.format("prometheus", "run/out") + LATE_TASKS["render a"])
     first = config.load(FILE, {}, may_wait=True)
@@ -320,7 +318,7 @@ def test_a_wait_does_not_check_the_running_tasks_again():
 
 
 async def test_a_slow_search_for_a_program_does_not_stall_the_other_tasks(monkeypatch):
-    """On a file system that was being mounted, it blocked the event loop."""
+    """On a file system that is being mounted, the search could block the event loop."""
     mounted, started = threading.Event(), asyncio.Event()
     monkeypatch.setattr(shutil, "which", lambda name: mounted.wait(20) and name)
 
@@ -341,7 +339,9 @@ async def test_a_slow_search_for_a_program_does_not_stall_the_other_tasks(monkey
 
 
 def test_only_the_awaited_files_are_read_again():
-    """Other edits need a reload. A late file with a fault holds up only its own task."""
+    """Other edits need a reload. An awaited file with an error blocks only the task that
+    uses it.
+    """
     Path("own.j2").write_text("old")
     tables = [("own.j2", "out"), ("late.j2", "a"), ("empty.j2", "b"), ("late.j2", "./out")]
     FILE.write_text("".join(RENDER.format(*each) for each in tables))

@@ -1,4 +1,4 @@
-"""What a task that runs as a command writes, and what happens if nobody reads it."""
+"""The output of an agent task that runs as a standalone command."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def registering(cluster, stdout):
 
 
 async def test_a_full_pipe_does_not_stop_the_task(coord_cluster):
-    """The first event used to block the event loop, and the session then expired."""
+    """A write that blocked the event loop would let the session expire."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     with suppress(BlockingIOError):
@@ -56,8 +56,7 @@ async def test_a_full_pipe_does_not_stop_the_task(coord_cluster):
     os.close(writer)
 
 
-def test_an_outage_is_logged(coord_cluster):
-    """Its start and its end, but not the first connection."""
+def test_disconnect_and_reconnect_are_logged_but_not_the_first_connection(coord_cluster):
     with registering(coord_cluster, subprocess.PIPE) as process:
         events = (json.loads(line)["event"] for line in process.stdout)
         assert next(events) != "connected"

@@ -14,8 +14,10 @@ from coord.model.errors import NoAuthError
 from tests.support.polling import HANG_AFTER_S
 
 
-async def test_a_rejection_during_a_timeout_stops_the_task():
-    """The timeout's cancellation was taken for a stop, so the task ran on."""
+async def test_a_client_rejection_during_a_timeout_stops_the_task():
+    """If the timeout's cancellation were mistaken for a stop request, the task would keep
+    running.
+    """
     client = mock.Mock(failure=None)
 
     async def run(*_):

@@ -59,8 +59,8 @@ def scrape(port):
     }
 
 
-def test_deregister_warns_once_of_agents_that_it_may_not_ask(file, monkeypatch):
-    """It said only that all tasks had stopped, although the service's agent stayed registered."""
+def test_deregister_warns_once_if_access_to_an_agent_directory_is_denied(file, monkeypatch):
+    """Otherwise it would report only success, although that agent's instances stay registered."""
     remaining = [1, 0]
 
     def ask_agents(directory, request):
@@ -78,8 +78,7 @@ def test_deregister_warns_once_of_agents_that_it_may_not_ask(file, monkeypatch):
 
 
 @pytest.mark.integration
-def test_status_and_metrics_follow_the_agent(coord_cluster, file):
-    """Through a failed reload, an outage and the agent's death."""
+def test_status_and_metrics_report_task_states_a_failed_reload_and_an_outage(coord_cluster, file):
     port = free_port()
     file.write_text(f"hosts = '{coord_cluster.hosts}'\nmetrics_listen = '127.0.0.1:{port}'{TASKS}")
     command = [sys.executable, "-m", "coord", "agent", "--config", file, "--json"]
@@ -125,7 +124,6 @@ def test_status_and_metrics_follow_the_agent(coord_cluster, file):
 
 
 def test_a_bad_metrics_address_fails_the_check(file):
-    """The error says what to write."""
     file.write_text(f"metrics_listen = 9181{TASKS}")
     result = CliRunner().invoke(root, ["agent", "--config", str(file), "--check"])
     assert result.exit_code == 78
@@ -133,7 +131,7 @@ def test_a_bad_metrics_address_fails_the_check(file):
 
 
 def test_a_missing_metrics_package_fails_the_check(file, monkeypatch):
-    """Otherwise only the first scrape would show it."""
+    """Otherwise only the first scrape would reveal that the package is missing."""
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     file.write_text(f"metrics_listen = '127.0.0.1:9181'{TASKS}")
     result = CliRunner().invoke(root, ["agent", "--config", str(file), "--check"])

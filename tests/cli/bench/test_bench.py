@@ -1,4 +1,4 @@
-"""``coord bench``: what it measures, what it leaves alone, and what it leaves behind."""
+"""``coord bench``: measurements, output and cleanup."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ STEP_S = 0.001
 
 
 class Clock:
-    """Each look at it takes ``step_s``."""
+    """A fake clock that advances by ``step_s`` on each call."""
 
     def __init__(self, step_s: float = STEP_S) -> None:
         self.step_s = step_s
@@ -80,8 +80,9 @@ async def _loaded(cluster: CommandCluster, work: str, plan: Plan = PLAN) -> Outc
 
 @pytest.mark.slow
 @given(st.lists(st.floats(2e-6, 3_000.0), min_size=1, max_size=60), st.floats(0.01, 1.0))
-def test_quantiles_are_near_the_truth(samples: list[float], share: float) -> None:
-    """At least as high as the sample of that rank, at most two in a hundred higher."""
+def test_quantiles_exceed_the_exact_value_by_at_most_about_two_percent(
+    samples: list[float], share: float
+) -> None:
     latencies = Latencies()
     for sample in samples:
         latencies.add(sample)
@@ -92,8 +93,7 @@ def test_quantiles_are_near_the_truth(samples: list[float], share: float) -> Non
     assert latencies.quantile_s(1.0) == latencies.max_s == max(samples)
 
 
-def test_extreme_latencies_have_their_bucket() -> None:
-    """Nothing took any time, or hours: counted all the same; of nothing the quantile is 0."""
+def test_zero_and_huge_latencies_are_counted() -> None:
     latencies = Latencies()
     assert latencies.quantile_s(0.5) == 0.0
     for seconds in (0.0, 1e-9, 1e6):
@@ -109,14 +109,14 @@ def test_extreme_latencies_have_their_bucket() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("work", WORKS)
 @fast_in_virtual_time
-async def test_work_is_what_it_is_called(work: str) -> None:
-    """Sets and gets touch the prepared nodes, creates make new ones, mixed does mostly gets."""
+async def test_each_workload_sends_the_expected_requests(work: str) -> None:
+    """Set and get use the prepared znodes, create adds new ones, and mixed is mostly gets."""
     cluster = CommandCluster()
     outcome = await _loaded(cluster, work)
     below = [it for path, it in cluster.values.items() if path.startswith("/bench/")]
     writes = sum(version for _, version in below)
     reads = len(cluster.levels)
-    # The clock ticks once for each request, and goes on through the warm-up.
+    # The clock ticks once for each request, also during the warm-up.
     assert outcome.latencies.count == pytest.approx(PLAN.seconds / STEP_S, abs=5)
     assert outcome.rate == pytest.approx(1 / STEP_S, rel=0.01)
     assert outcome.latencies.max_s == pytest.approx(PLAN.depth * STEP_S)
@@ -135,10 +135,9 @@ async def test_work_is_what_it_is_called(work: str) -> None:
 
 @pytest.mark.slow
 @fast_in_virtual_time
-async def test_failed_requests_are_counted_and_slow_the_worker(
+async def test_failed_requests_are_counted_as_errors_and_followed_by_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each failure is an error of its name, no operation, and followed by a rest."""
     rests: list[float] = []
     real_sleep: Callable[[float], Any] = asyncio.sleep
 
@@ -155,8 +154,7 @@ async def test_failed_requests_are_counted_and_slow_the_worker(
     assert rests.count(load.ERROR_PAUSE_S) == outcome.errors.total()
 
 
-def test_progress_says_where_it_stands() -> None:
-    """Work, time, rate, tail, errors."""
+def test_progress_line_shows_workload_time_rate_p99_and_errors() -> None:
     assert progress_line(PLAN, Outcome("set", 0.0)) == "set: warming up"
     outcome = Outcome("set", 1.5)
     for _ in range(3_000):
@@ -169,8 +167,7 @@ def test_progress_says_where_it_stands() -> None:
 # --- the command --------------------------------------------------------------------------------
 
 
-def test_table_and_a_clean_tree() -> None:
-    """A row for each kind of work, the generator's own share, and nothing left behind."""
+def test_bench_prints_a_row_per_workload_and_deletes_its_znodes() -> None:
     cluster = CommandCluster({"/kept": b"x"})
     result = _run(cluster)
     lines = result.stdout.splitlines()
@@ -182,8 +179,7 @@ def test_table_and_a_clean_tree() -> None:
     assert len(cluster.targets) == 2
 
 
-def test_json_has_one_line_for_each_work() -> None:
-    """With all that a comparison needs."""
+def test_json_has_one_line_for_each_workload() -> None:
     result = _run(CommandCluster(), "get", "set", "--json")
     first, second = map(json.loads, result.stdout.splitlines())
 
@@ -194,8 +190,7 @@ def test_json_has_one_line_for_each_work() -> None:
     assert (first["connections"], first["depth"], first["errors"]) == (2, 2, {})
 
 
-def test_path_in_use_is_left_alone() -> None:
-    """Children or data below the path: refused, nothing touched."""
+def test_a_path_with_children_or_data_is_refused_and_left_unchanged() -> None:
     for nodes in ({"/coord-bench": b"", "/coord-bench/a": b"1"}, {"/coord-bench": b"data"}):
         cluster = CommandCluster(nodes)
         before = dict(cluster.values)
@@ -206,8 +201,7 @@ def test_path_in_use_is_left_alone() -> None:
         assert cluster.values == before
 
 
-def test_empty_path_is_used_and_stays() -> None:
-    """A node that was there before, and empty, is there and empty afterwards."""
+def test_an_existing_empty_path_is_used_and_not_deleted() -> None:
     cluster = CommandCluster({"/mine": b""})
     result = _run(cluster, "set", "--path", "/mine")
 
@@ -215,8 +209,7 @@ def test_empty_path_is_used_and_stays() -> None:
     assert set(cluster.values) == {"/", "/mine"}
 
 
-def test_node_of_somebody_else_stays() -> None:
-    """What another program put below the path meanwhile is not deleted; it is said."""
+def test_cleanup_keeps_and_reports_a_znode_created_by_another_client() -> None:
     cluster = CommandCluster()
 
     def meddle(request):
@@ -231,8 +224,7 @@ def test_node_of_somebody_else_stays() -> None:
     assert "coord delete --recursive /coord-bench" in result.stderr
 
 
-def test_refused_work_is_told_and_cleaned_up() -> None:
-    """Not one request succeeded: exit 1, the count by error and the first one's words."""
+def test_bench_reports_the_error_and_cleans_up_if_every_request_is_refused() -> None:
     cluster = _refusing_sets()
     result = _run(cluster, "set")
 
@@ -250,8 +242,7 @@ def test_refused_work_is_told_and_cleaned_up() -> None:
         (["--connections", "0"], "not in the range"),
     ],
 )
-def test_wrong_usage_of_bench(argv: list[str], complaint: str) -> None:
-    """Said before anything is opened."""
+def test_usage_errors_are_reported_before_connecting(argv: list[str], complaint: str) -> None:
     cluster = CommandCluster()
     result = CliRunner().invoke(root, ["bench", *argv], obj=cluster.open)
 
@@ -260,8 +251,7 @@ def test_wrong_usage_of_bench(argv: list[str], complaint: str) -> None:
     assert cluster.targets == []
 
 
-def test_requests_in_flight_are_bounded() -> None:
-    """Connections and depth have limits of their own and one together."""
+def test_connections_times_depth_above_the_limit_is_a_usage_error() -> None:
     argv = ["bench", "--connections", "1000", "--depth", "1000"]
     result = CliRunner().invoke(root, argv, obj=CommandCluster().open)
 

@@ -41,7 +41,7 @@ def run(monkeypatch):
 
 
 def test_promote_waits_for_the_observer_to_connect_and_catch_up(run):
-    """Straight after `member add`, it said that the cluster would stop."""
+    """Right after `member add`, the observer may not be connected yet."""
     replies = ["not caught up (learner_behind)", None]
 
     done = run([_answers(is_up=False), _answers(is_up=True)], replies, "member", "promote", "2")
@@ -67,7 +67,7 @@ def _with_observer(**lag):
 
 
 def test_promote_waits_for_an_observer_that_is_a_few_entries_behind(run):
-    """It was promoted, and the command promised that the cluster would survive a failure."""
+    """Promoting a stalled observer would overstate the cluster's fault tolerance."""
     stranded = _with_observer(entries=62, ms=40_000, still_ms=40_000)
 
     done = run([stranded], [None], "member", "promote", "4", "--timeout", "0.1")
@@ -78,15 +78,15 @@ def test_promote_waits_for_an_observer_that_is_a_few_entries_behind(run):
 
 
 def test_a_forced_promotion_shows_the_real_fault_tolerance(run):
-    """It counted the new voter as ready."""
+    """The new voter is behind, so it must not count as ready."""
     done = run([_with_observer(entries=62)], [None], "member", "promote", "4", "--force")
 
     assert done.exit_code == 0
     assert "after: 4 voters, majority 3, 1 not ready: survives 0 further failures" in done.stderr
 
 
-def test_promote_asks_again_if_the_leader_found_the_observer_too_slow(run):
-    """The leader allows it less time than readiness does, so a burst of writes made this fail."""
+def test_promote_retries_if_the_leader_finds_the_observer_too_slow(run):
+    """The leader allows less lag than the readiness check, so a burst of writes can cause this."""
     replies = ["fewer than a majority has caught up (too_few_alive)", None]
 
     done = run([_answers(is_up=True)], replies, "member", "promote", "2")

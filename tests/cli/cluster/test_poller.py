@@ -1,4 +1,4 @@
-"""The status of servers whose advertised addresses do not work from here."""
+"""Polling the status of servers whose advertised addresses are unreachable or shared."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def _others(monkeypatch, open_addresses, **faults):
     ],
 )
 async def test_one_forwarded_port_shows_the_whole_cluster(monkeypatch, fault, third):
-    """A healthy Compose cluster showed two name resolution errors on the host."""
+    """The advertised names of a Docker Compose cluster do not resolve on the host."""
     assert await _others(monkeypatch, {"localhost:2181": 1}, **fault) == [2, third]
 
 
@@ -75,7 +75,7 @@ async def test_a_wrong_address_is_still_reported_inside_the_network(monkeypatch,
 
 
 async def test_a_stopped_server_is_not_reported_at_both_of_its_addresses(monkeypatch):
-    """Its mapped port is in --hosts."""
+    """The server has a mapped port in --hosts and a different advertised address."""
     _serve(monkeypatch, {"localhost:2181": 1}, down=2, size=2)
 
     found = await gather(_target("localhost:2181,localhost:2182"), STATUS)
@@ -83,7 +83,7 @@ async def test_a_stopped_server_is_not_reported_at_both_of_its_addresses(monkeyp
     assert [it.address for it in found] == ["localhost:2181", "localhost:2182"]
 
 
-async def test_a_paused_server_behind_port_mapping_is_not_called_stopped(monkeypatch):
+async def test_a_paused_server_behind_port_mapping_is_not_reported_as_stopped(monkeypatch):
     """Its advertised address refuses connections from here even while it runs."""
     _serve(monkeypatch, {"localhost:2181": 1}, frozen=3, cause=Cause.CONNECTION_REFUSED)
 
@@ -103,8 +103,8 @@ async def test_a_status_waits_only_once_for_a_server_that_hangs(monkeypatch, hos
 
 
 @pytest.mark.parametrize("op", [STATUS, DIAGNOSTICS])
-async def test_a_server_without_data_leads_to_the_servers_that_it_reaches(monkeypatch, op):
-    """It knows no members. `coord status` followed these contacts, but `coord doctor` did not."""
+async def test_polling_a_server_without_data_also_polls_the_peers_that_it_reaches(monkeypatch, op):
+    """Such a server has no member list. Both `coord status` and `coord doctor` need its peers."""
     contact = {"id": 2, "client": "node2:2181", "has_data": True}
     network = dict.fromkeys(("peer", "advertise_peer", "client", "advertise_client"), "")
     empty = {"node": 1, "members": [], "network": {**network, "server": 1, "reaches": [contact]}}

@@ -1,4 +1,4 @@
-"""Reading the answers of several nodes: digests, seats, what JSON shows."""
+"""``coord status`` and ``coord digest``: combining the replies of several servers."""
 
 from __future__ import annotations
 
@@ -25,33 +25,28 @@ def _digest(address: str, applied: int, digest: str, *samples: tuple[int, str]) 
     return view
 
 
-def test_replicas_agree_where_they_overlap() -> None:
-    """Nodes at different indexes are compared where both know a digest."""
+def test_digests_are_compared_at_an_index_that_the_servers_have_in_common() -> None:
     one = _digest("h1", 5_000, "aa", (4_096, "cc"))
     two = _digest("h2", 4_999, "bb", (4_096, "cc"))
 
     assert compare_digests([one, two]) == ([4_096], [])
 
 
-def test_difference_is_found_at_its_index() -> None:
-    """A replica that differs is found, though another pair agrees."""
+def test_one_differing_digest_is_reported_with_its_index() -> None:
     views = [_digest("h1", 10, "aa"), _digest("h2", 10, "aa"), _digest("h3", 10, "bb")]
 
     assert compare_digests(views) == ([], [10])
 
 
-def test_nothing_in_common_is_no_verdict() -> None:
-    """Without a common index nothing is claimed."""
+def test_digests_without_a_common_index_neither_agree_nor_differ() -> None:
     assert compare_digests([_digest("h1", 10, "aa"), _digest("h2", 11, "bb")]) == ([], [])
 
 
-def test_silent_node_has_no_digest() -> None:
-    """A node that did not answer takes no part."""
+def test_a_server_that_did_not_reply_has_no_digest() -> None:
     assert DigestView.of(Answer("h1", None, "refused")) is None
 
 
-def test_seats_combine_configuration_and_answers() -> None:
-    """Who is a member comes from the configuration, who is up from who answered."""
+def test_membership_comes_from_the_configuration_and_liveness_from_replies() -> None:
     members = [
         {"id": 1, "role": "voter"},
         {"id": 2, "role": "voter"},
@@ -71,8 +66,7 @@ def test_seats_combine_configuration_and_answers() -> None:
     ]
 
 
-def test_json_holds_whatever_a_node_says() -> None:
-    """Bytes and keys that JSON does not know are written as text."""
+def test_bytes_and_non_string_keys_become_strings_for_json() -> None:
     assert plain({1: b"\xff", "list": (b"\x00", {"deep": None})}) == {
         "1": "ff",
         "list": ["00", {"deep": None}],
@@ -131,8 +125,8 @@ def test_servers_of_an_earlier_release_are_asked_twice(monkeypatch, is_moving):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("behind", "code"), [({1, 2}, 0), (range(1, 10**9), 69)])
-def test_waiting_is_not_ended_by_one_healthy_status(monkeypatch, behind, code):
-    """A server that has begun to fall behind still counts for a moment."""
+def test_status_wait_needs_more_than_one_healthy_poll(monkeypatch, behind, code):
+    """A server that has begun to fall behind is briefly still reported as caught up."""
 
     def fields_at(node, round_):
         return {"lag": {"is_caught_up": node < 3 or round_ not in behind, "limit_ms": 1}}
@@ -146,8 +140,8 @@ def test_waiting_is_not_ended_by_one_healthy_status(monkeypatch, behind, code):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("silent", "code"), [({1}, 0), (range(1, 10**9, 2), 69)])
-def test_waiting_allows_no_stop_while_a_voter_often_falls_silent(monkeypatch, silent, code):
-    """It catches up between the silences, but a leader that depended on it would step down."""
+def test_status_wait_fails_while_a_voter_is_repeatedly_unresponsive(monkeypatch, silent, code):
+    """The voter catches up in between, but a leader that depended on it would step down."""
 
     def fields_at(node, round_):
         members = [{"id": n, "role": "voter", "client": f"h{n}:1"} for n in (1, 2, 3)]
@@ -162,7 +156,7 @@ def test_waiting_allows_no_stop_while_a_voter_often_falls_silent(monkeypatch, si
 
 @pytest.mark.slow
 @pytest.mark.parametrize("voters", [1, 2])
-def test_waiting_allows_no_stop_in_a_cluster_that_needs_every_voter(monkeypatch, voters):
+def test_status_wait_fails_if_stopping_any_voter_would_lose_the_quorum(monkeypatch, voters):
     """A restored cluster is healthy before its other servers have been promoted."""
     healthy = {"lag": {"is_caught_up": True, "limit_ms": 1}}
 
@@ -208,7 +202,7 @@ SAME = [(5, "aa")]
     ],
 )
 def test_digest_succeeds_only_if_every_member_agrees(monkeypatch, answers, size, code, agree):
-    """A replica that is behind is asked again; one that stays behind or silent is a failure."""
+    """A lagging replica is polled again. The command fails if it stays behind or does not reply."""
     done = _digest_of_cluster(monkeypatch, answers, size)
 
     assert (done.exit_code, json.loads(done.stdout)["agree"]) == (code, agree)

@@ -1,4 +1,4 @@
-"""Questions to one node without a session."""
+"""Requests to a single server without a session."""
 
 from __future__ import annotations
 
@@ -53,8 +53,7 @@ async def _server(answer: bytes, heard: list[bytes] | None = None) -> AsyncItera
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
-async def test_answer_is_the_body() -> None:
-    """A status request opens the native protocol, sends one frame, and returns the reply's body."""
+async def test_ask_sends_one_request_and_returns_the_body_of_the_reply() -> None:
     heard: list[bytes] = []
     async with _server(_frame(1, 0, 17, {"node": 2}, [1]), heard) as address:
         body = await ask.ask(address, requests.STATUS)
@@ -64,22 +63,19 @@ async def test_answer_is_the_body() -> None:
     assert msgpack.unpackb(heard[1])[:2] == [1, requests.STATUS]
 
 
-async def test_pushes_before_the_answer_are_skipped() -> None:
-    """A notice that arrives first is not taken for the answer."""
+async def test_notifications_before_the_reply_are_skipped() -> None:
     notice = _frame(-3, 0, 17, "draining", "bye")
     async with _server(notice + _frame(1, 0, 17, {})) as address:
         assert await ask.ask(address, requests.STATUS) == ({},)
 
 
-async def test_refusal_is_raised() -> None:
-    """An error reply becomes the error it stands for."""
+async def test_an_error_reply_is_raised_as_its_exception() -> None:
     async with _server(_frame(1, NoNodeError.code, 17, "no session 5", None)) as address:
         with pytest.raises(NoNodeError, match="no session 5"):
             await ask.ask(address, requests.WHY_SESSION, {"session": 5})
 
 
-async def test_silent_close_is_a_lost_connection() -> None:
-    """A node that hangs up leaves the outcome open."""
+async def test_a_close_without_a_reply_raises_an_indefinite_connection_loss() -> None:
     async with _server(b"") as address:
         with pytest.raises(ConnectionLostError, match="without replying") as caught:
             await ask.ask(address, requests.STATUS)
@@ -88,23 +84,23 @@ async def test_silent_close_is_a_lost_connection() -> None:
 
 
 @pytest.mark.parametrize("answer", [b"\xff" * 12, _frame(1, 0, 17), b"\x00\x00\x00\x01\xc1"])
-async def test_nonsense_is_a_protocol_error(answer: bytes) -> None:
-    """Something else that listens there is not mistaken for a node."""
+async def test_a_malformed_reply_raises_a_protocol_error(answer: bytes) -> None:
+    """Another program may be listening on the port."""
     async with _server(answer) as address:
         with pytest.raises(ProtocolError):
             await ask.ask(address, requests.STATUS)
 
 
-async def test_nobody_listens() -> None:
-    """A refused connection is definite: nothing was asked."""
+async def test_a_refused_connection_is_a_definite_error() -> None:
     with pytest.raises(ConnectionLostError, match=r"127\.0\.0\.1:1: ") as caught:
         await ask.ask("127.0.0.1:1", requests.STATUS)
 
     assert caught.value.definite
 
 
-async def test_one_silent_node_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Answers and failures come back side by side, in the order asked."""
+async def test_replies_and_failures_are_returned_in_the_order_of_the_addresses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(ask, "PATIENCE_S", 5.0)  # Windows takes two seconds to refuse a connection.
     async with _server(_frame(1, 0, 17, {"node": 2})) as address:
         answers = await ask.answers_of(["127.0.0.1:1", address], requests.STATUS, 5.0)
@@ -123,13 +119,14 @@ async def test_one_silent_node_does_not_hide_the_others(monkeypatch: pytest.Monk
         ("[::1]", ["[::1]:2181"]),
     ],
 )
-def test_connect_string_names_addresses(hosts: str, addresses: list[str]) -> None:
-    """Ports have a default, a path is not part of an address."""
+def test_parsing_a_connect_string_adds_the_default_port_and_drops_the_chroot(
+    hosts: str, addresses: list[str]
+) -> None:
     assert ask.addresses_of(hosts) == addresses
 
 
-async def test_a_change_goes_to_a_node_that_knows_a_leader() -> None:
-    """The first address may be that of a removed node, or of one that has just started."""
+async def test_a_member_change_tries_the_next_server_after_a_not_leader_error() -> None:
+    """The first server may have been removed, or may have just started."""
     heard: list[bytes] = []
     lost = _frame(1, NotLeaderError.code, 17, "none is known here", None)
     async with _server(lost) as first, _server(_frame(1, 0, 17, {}), heard) as second:
@@ -139,8 +136,7 @@ async def test_a_change_goes_to_a_node_that_knows_a_leader() -> None:
     assert msgpack.unpackb(heard[1])[:2] == [1, requests.TRANSFER]
 
 
-async def test_who_asks_is_proven_first() -> None:
-    """A node that refuses the credential is not asked anything."""
+async def test_ask_authenticates_before_it_sends_the_request() -> None:
     heard: list[bytes] = []
     refusal = _frame(1, AuthFailedError.code, 17, "not you", None)
     async with _server(refusal, heard) as address:
@@ -150,8 +146,8 @@ async def test_who_asks_is_proven_first() -> None:
     assert msgpack.unpackb(heard[1]) == [1, requests.AUTH, "digest", b"ann:secret"]
 
 
-async def test_a_malformed_name_is_one_failed_address():
-    """It must not end `coord status` with a traceback."""
+async def test_a_malformed_host_name_is_returned_as_an_error_for_that_address():
+    """An exception would end `coord status` with a traceback."""
     answer = await ask.answer_of("127.0.0..1:2181", requests.STATUS, 30)
     assert answer.error == "not a valid host name"
 
@@ -166,13 +162,13 @@ async def test_a_malformed_name_is_one_failed_address():
         ({}, Cause.LOGIN_REQUIRED),
     ],
 )
-async def test_a_status_that_needs_a_login_has_a_cause(fields, cause):
-    """The last two are the answers of 0.5.0 and of earlier releases."""
+async def test_a_login_required_reply_is_mapped_to_its_cause(fields, cause):
+    """The last two cases are the replies of 0.5.0 and of earlier releases."""
     async with _server(_frame(1, 0, 0, {"login_required": True, **fields})) as address:
         assert (await ask.answer_of(address, requests.STATUS, 30)).cause is cause
 
 
-async def test_any_refused_login_has_that_cause():
+async def test_auth_failed_has_the_cause_login_refused_whatever_its_message():
     async with _server(_frame(1, AuthFailedError.code, 0, "reworded", None)) as address:
         answer = await ask.answer_of(address, requests.STATUS, 30, auth=[("digest", "a:b")])
 
@@ -181,7 +177,7 @@ async def test_any_refused_login_has_that_cause():
 
 @pytest.mark.parametrize(("cause", "has_hint"), [("no_users", False), ("later", True), (7, True)])
 async def test_the_cause_of_an_error_reply_decides_the_hint(cause, has_hint):
-    """Nobody can follow the advice to log in while no user exists."""
+    """The advice to log in is useless while no user exists."""
     async with _server(_frame(1, NoAuthError.code, 0, "reworded", None, cause)) as address:
         with pytest.raises(NoAuthError) as raised:
             await ask.ask(address, requests.MEMBERS)
@@ -190,5 +186,5 @@ async def test_the_cause_of_an_error_reply_decides_the_hint(cause, has_hint):
 
 
 @pytest.mark.parametrize("kind", [NotEmptyError, OperationTimeoutError])
-def test_a_path_that_reads_like_a_refusal_does_not_change_the_hint(kind):
+def test_a_path_that_contains_the_no_users_message_does_not_change_the_hint(kind):
     assert report.hint_for(kind(f"/{NO_USERS}")) == report.hint_for(kind("/a")) is not None

@@ -31,22 +31,23 @@ from coord.model import errors
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else str(value),
 )
-def test_error_has_its_code(error: errors.CoordError, code: int) -> None:
-    """Each kind of failure ends in the code that says what it means for the operation."""
+def test_each_error_maps_to_its_exit_code(error: errors.CoordError, code: int) -> None:
     assert exits.of_error(error) == code
 
 
 @pytest.mark.parametrize("cls", errors.BY_CODE.values(), ids=lambda cls: cls.__name__)
-def test_definite_errors_never_look_unknown(cls: type[errors.CoordError]) -> None:
-    """A script that retries on 3 alone never repeats an operation that was plainly refused."""
+def test_definite_errors_never_exit_with_the_code_for_an_unknown_result(
+    cls: type[errors.CoordError],
+) -> None:
+    """A script that retries only on exit code 3 must not repeat a refused operation."""
     error = errors.from_code(cls.code, "why")
 
     assert (exits.of_error(error) == exits.UNKNOWN) <= (not error.definite)
     assert exits.of_error(error) != exits.OK
 
 
-def test_a_write_in_doubt_after_an_expiry_is_unknown() -> None:
-    """Code 1 would tell a script that nothing was changed."""
+def test_an_indefinite_session_expiry_exits_with_the_code_for_an_unknown_result() -> None:
+    """Exit code 1 would mean that nothing was changed."""
     error = errors.SessionExpiredError("the session has ended")
     assert exits.of_error(error) == exits.REFUSED
     error.definite = False

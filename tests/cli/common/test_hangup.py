@@ -1,4 +1,4 @@
-"""SIGHUP ends no command, but closing its terminal does."""
+"""Commands survive SIGHUP, but exit when their terminal closes."""
 
 from __future__ import annotations
 
@@ -53,8 +53,7 @@ def await_line(process, text):
     assert any(text in line for line in process.stdout), f"exited with {process.wait()}"
 
 
-def test_a_server_survives_sighup_and_stops_cleanly_with_its_terminal(tmp_path, start):
-    """Without TLS too, it logs the signal and goes on."""
+def test_a_server_without_tls_ignores_sighup_and_stops_when_its_terminal_closes(tmp_path, start):
     node = ServedNode(1, tmp_path / "data")
     process, terminal = start(*node.command(initial_members([node])))
     await_line(process, '"ready"')
@@ -76,10 +75,9 @@ def test_a_server_survives_sighup_and_stops_cleanly_with_its_terminal(tmp_path, 
     ],
     ids=["top", "backup"],
 )
-def test_a_command_survives_sighup_but_not_its_terminal(
+def test_a_command_ignores_sighup_but_stops_as_on_sigterm_if_its_terminal_closes(
     coord_cluster, start, monkeypatch, tmp_path, arguments, sign_of_life, code
 ):
-    """It stops as it would on SIGTERM."""
     monkeypatch.chdir(tmp_path)
     process, terminal = start(*COORD, *arguments, "--hosts", coord_cluster.hosts)
     await_line(process, sign_of_life)
@@ -92,8 +90,7 @@ def test_a_command_survives_sighup_but_not_its_terminal(
     assert process.wait(30) == code
 
 
-def test_under_nohup_a_command_outlives_its_terminal(coord_cluster, start):
-    """It prints all its remaining updates."""
+def test_under_nohup_a_command_keeps_running_after_its_terminal_closes(coord_cluster, start):
     arguments = ["top", "--json", "--interval", "0.2", "--count", "4"]
     process, terminal = start(*COORD, *arguments, "--hosts", coord_cluster.hosts, hangup="SIG_IGN")
     await_line(process, "{")
@@ -103,8 +100,8 @@ def test_under_nohup_a_command_outlives_its_terminal(coord_cluster, start):
     assert (len(process.stdout.readlines()), process.wait(30)) == (3, 0)
 
 
-def test_a_waiting_job_wrapper_and_an_ephemeral_survive_sighup(coord_cluster, start):
-    """A running job gets the signal, and the others end only with their terminals."""
+def test_a_waiting_lock_command_and_create_ephemeral_survive_sighup(coord_cluster, start):
+    """A lock command whose job is already running passes the signal to the job instead."""
     hosts = ["--hosts", coord_cluster.hosts]
     holder, terminal = start(*COORD, "lock", *hosts, "/l", "--", "sh", "-c", "echo held; sleep 600")
     await_line(holder, "held")

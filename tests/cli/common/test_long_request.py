@@ -1,4 +1,4 @@
-"""A request that takes long succeeds while its server lives, and fails soon if it does not."""
+"""A long request succeeds while its server responds, and fails promptly if the server does not."""
 
 from __future__ import annotations
 
@@ -40,8 +40,9 @@ def run(cluster, *command):
         ("drop-history --all --yes", HistoryDropper, "drop", "dropping the history: "),
     ],
 )
-def test_work_may_outlast_the_timeout(cluster, monkeypatch, command, owner, method, stage):
-    """The command said "no answer" although the work succeeded."""
+def test_a_long_operation_succeeds_even_if_it_exceeds_the_timeout(
+    cluster, monkeypatch, command, owner, method, stage
+):
     original = getattr(owner, method)
 
     def late(*arguments):
@@ -55,8 +56,8 @@ def test_work_may_outlast_the_timeout(cluster, monkeypatch, command, owner, meth
     assert stage in done.stderr
 
 
-def test_a_snapshot_follows_the_one_in_progress(cluster, monkeypatch):
-    """A server with much data is often busy with a snapshot of its own."""
+def test_snapshot_waits_for_a_snapshot_that_is_already_in_progress(cluster, monkeypatch):
+    """A server with much data is often busy with an automatic snapshot."""
     original = Housekeeping.take_snapshot
 
     def busy(*_):
@@ -68,8 +69,8 @@ def test_a_snapshot_follows_the_one_in_progress(cluster, monkeypatch):
     assert "verified" in run(cluster, "snapshot").stdout
 
 
-def test_a_silent_server_is_noticed(cluster, monkeypatch):
-    """Its connection stays open, as after a power failure."""
+def test_snapshot_fails_if_the_server_stops_responding(cluster, monkeypatch):
+    """The connection stays open, as it does after a power failure."""
 
     def freeze(*_):
         monkeypatch.setattr(Admin, "call", lambda *_: None)
@@ -82,8 +83,7 @@ def test_a_silent_server_is_noticed(cluster, monkeypatch):
     assert "server 1 stopped answering" in done.stderr
 
 
-def test_a_killed_server_is_noticed(cluster, monkeypatch):
-    """The exit code says that the outcome is unknown."""
+def test_snapshot_exits_with_an_unknown_outcome_if_the_server_is_killed(cluster, monkeypatch):
     killer = threading.Thread(target=cluster.kill, args=(1,))
     monkeypatch.setattr(Housekeeping, "take_snapshot", lambda *_: killer.start() or True)
     done = run(cluster, "snapshot")

@@ -1,4 +1,4 @@
-"""What is printed: tables, values, times, JSON."""
+"""Formatting of tables, values, times and JSON."""
 
 from __future__ import annotations
 
@@ -23,8 +23,7 @@ def test_table_aligns_columns() -> None:
     ]
 
 
-def test_empty_table_is_its_header() -> None:
-    """A table without rows still says what it would have held."""
+def test_an_empty_table_prints_only_its_header() -> None:
     assert output.Table(("node", "role")).lines() == ["node  role"]
 
 
@@ -38,8 +37,9 @@ def test_empty_table_is_its_header() -> None:
         (b"\xff\x00", {"value_base64": "/wA="}),
     ],
 )
-def test_json_keeps_every_byte(data: bytes | None, fields: dict[str, str]) -> None:
-    """A value that is text is text in JSON; any other is base64 under another key."""
+def test_json_shows_text_values_as_text_and_binary_values_as_base64(
+    data: bytes | None, fields: dict[str, str]
+) -> None:
     assert output.data_fields("value", data) == fields
 
 
@@ -53,13 +53,14 @@ def test_json_keeps_every_byte(data: bytes | None, fields: dict[str, str]) -> No
         (None, ""),
     ],
 )
-def test_shown_value_stays_on_its_line(data: bytes | None, text: str) -> None:
-    """In a table a value is one printable line of bounded length."""
+def test_a_value_in_a_table_is_one_printable_line_of_limited_length(
+    data: bytes | None, text: str
+) -> None:
     assert output.shown(data) == text
 
 
-def test_moment_is_utc_to_the_millisecond() -> None:
-    """Times are printed in UTC, so that nodes and people compare them."""
+def test_timestamps_are_printed_in_utc_with_milliseconds() -> None:
+    """UTC makes the times of different servers comparable."""
     assert output.moment(1_000) == "1970-01-01 00:00:01.000Z"
     assert output.moment(0) == ""
 
@@ -73,8 +74,7 @@ def test_elapsed_chooses_its_unit(milliseconds: int, text: str) -> None:
     assert output.elapsed(milliseconds) == text
 
 
-def test_sentence_of_a_list() -> None:
-    """Lists read as a sentence."""
+def test_listed_joins_items_with_commas_and_a_final_and() -> None:
     assert listed([]) == ""
     assert listed([1]) == "1"
     assert listed([1, 2, 3]) == "1, 2 and 3"
@@ -90,8 +90,9 @@ def test_stat_has_every_field() -> None:
 
 @pytest.mark.parametrize("terminal", ["xterm", "dumb"])
 @pytest.mark.parametrize("columns", ["20", "80"])
-def test_table_on_a_terminal_shortens_nothing(monkeypatch, capsys, terminal, columns):
-    """A dumb terminal lost the narrow columns, and padding wrapped into empty lines on others."""
+def test_a_table_is_not_truncated_or_wrapped_on_a_narrow_or_dumb_terminal(
+    monkeypatch, capsys, terminal, columns
+):
     monkeypatch.setenv("COLUMNS", columns)
     monkeypatch.setenv("TERM", terminal)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)

@@ -60,8 +60,8 @@ async def names(client):
 
 @pytest.mark.parametrize("is_required", [False, True])
 @in_virtual_time
-async def test_a_session_outlives_the_tokens_of_a_mounted_secret(is_required, caplog):
-    """The agent offered its first token for ever, and neither worked nor exited."""
+async def test_a_session_survives_token_rotations_in_a_mounted_secret(is_required, caplog):
+    """An agent that kept sending its first token would neither work nor exit."""
     cluster = Cluster(is_required)
 
     def mount(version):
@@ -94,7 +94,7 @@ DAMAGE = {
 
 @pytest.mark.parametrize("damage", DAMAGE)
 @in_virtual_time
-async def test_a_damaged_file_costs_neither_the_session_nor_an_identity(damage, caplog):
+async def test_the_session_and_its_identities_survive_a_damaged_auth_file(damage, caplog):
     cluster = Cluster(auth_required=False)
     old, new = (f"digest:bob:pw\n{cluster.token(ttl_s)}" for ttl_s in (30, 3_600))
     FILE.write_text(old)
@@ -115,7 +115,7 @@ async def test_a_damaged_file_costs_neither_the_session_nor_an_identity(damage, 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["file-first", "servers-first"])
 @in_virtual_time
-async def test_a_password_changes_in_either_order(order):
+async def test_a_password_can_be_changed_first_in_the_file_or_first_on_the_servers(order):
     cluster = Cluster()
     FILE.write_text("digest:alice:old")
     steps = [
@@ -133,7 +133,7 @@ async def test_a_password_changes_in_either_order(order):
 
 @pytest.mark.parametrize("new", ["another user", "appended", "fewer lines"])
 @in_virtual_time
-async def test_other_forms_of_a_rotation(new):
+async def test_a_rotation_may_change_the_user_append_a_token_or_remove_a_line(new):
     cluster = Cluster()
     cluster.operate("add_user", "carol")
     old, user = cluster.token(5), "carol" if new == "another user" else "alice"
@@ -146,7 +146,9 @@ async def test_other_forms_of_a_rotation(new):
 
 @pytest.mark.parametrize("is_required", [False, True])
 @in_virtual_time
-async def test_a_wrong_token_fails_the_start_and_is_later_retried_calmly(is_required, caplog):
+async def test_a_wrong_token_fails_at_startup_but_later_is_retried_at_a_limited_rate(
+    is_required, caplog
+):
     cluster = Cluster(is_required)
     FILE.write_text("coord_wrong")
     with pytest.raises(AuthFailedError):
@@ -168,7 +170,7 @@ async def test_a_wrong_token_fails_the_start_and_is_later_retried_calmly(is_requ
 
 @pytest.mark.parametrize("is_empty", [False, True])
 @in_virtual_time
-async def test_a_rotation_before_the_first_connection(is_empty):
+async def test_a_token_written_before_the_first_connection_is_used(is_empty):
     cluster = Cluster()
     FILE.write_text("" if is_empty else cluster.token(5))
     cluster.down.update(["n1", "n2", "n3"])
@@ -181,7 +183,9 @@ async def test_a_rotation_before_the_first_connection(is_empty):
 
 @in_virtual_time
 async def test_a_file_system_that_hangs_does_not_stop_the_client(monkeypatch):
-    """A reconnect blocked the event loop, which must give up addresses and locks on time."""
+    """A reconnect must not block the event loop, which has to release addresses and locks
+    on time.
+    """
     cluster, is_back, reads = Cluster(), threading.Event(), []
     new = cluster.token()
 
@@ -203,8 +207,8 @@ async def test_a_file_system_that_hangs_does_not_stop_the_client(monkeypatch):
 
 
 @in_virtual_time
-async def test_a_wrong_extra_line_fails_no_later_client(caplog):
-    """Each scheduled backup opens a client."""
+async def test_new_clients_use_the_previous_credentials_if_an_added_line_is_wrong(caplog):
+    """Each scheduled backup opens a new client."""
     cluster = Cluster()
     FILE.write_text("digest:alice:old")
     auth = login()
@@ -216,7 +220,7 @@ async def test_a_wrong_extra_line_fails_no_later_client(caplog):
     assert caplog.text.count("trying the previous ones") == 1
 
 
-def test_a_removed_line_that_stays_in_use_is_reported_once(caplog):
+def test_a_credential_removed_from_the_file_but_still_in_use_is_logged_once(caplog):
     FILE.write_text("digest:alice:a\ndigest:bob:b")
     auth = login()
     FILE.write_text("digest:alice:a")
@@ -239,8 +243,8 @@ async def test_a_pipe_is_read_once(caplog):
 
 
 @pytest.mark.integration
-async def test_connections_without_the_client_library_follow_the_file(coord_cluster):
-    """`coord top` and scheduled backups use the first kind, and `import --follow` the second."""
+async def test_connections_without_the_client_library_reread_the_auth_file(coord_cluster):
+    """`coord top` and scheduled backups use `ask`, and `import --follow` uses `wire`."""
     address = ask.addresses_of(coord_cluster.hosts)[0]
 
     async def log_in():

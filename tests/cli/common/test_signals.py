@@ -9,8 +9,7 @@ from unittest.mock import Mock
 from coord.cli.common.signals import signals
 
 
-async def test_fallback_handler(monkeypatch):
-    """The signal is delivered, and the former handler returns afterwards."""
+async def test_the_fallback_delivers_the_signal_and_restores_the_previous_handler(monkeypatch):
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(loop, "add_signal_handler", Mock(side_effect=NotImplementedError))
     former = signal.getsignal(signal.SIGINT)

@@ -42,14 +42,14 @@ def run(*words, given=b"", code=0, **environment):
 
 
 @pytest.mark.usefixtures("hosts")
-def test_text_replaces_what_the_encoding_lacks():
-    """`create` failed after its write was applied, and `tree` failed for its own branches."""
+def test_text_output_replaces_characters_that_cannot_be_encoded():
+    """Otherwise `create` would fail after its write, and `tree` on its line-drawing characters."""
     created = run("create", "-p", f"/a/{TEXT}", PYTHONIOENCODING="latin-1")
     tree = run("tree", "/a", PYTHONIOENCODING="latin-1")
 
     assert created.stdout.splitlines() == [b"/a/gr\xfc\xdfe \\u6771\\u4eac"]
     assert tree.stdout.splitlines()[1] == b"`-- gr\xfc\xdfe \\u6771\\u4eac"
-    # By default, a pipe gets UTF-8. On Windows, it used to get the system's code page.
+    # By default, a pipe gets UTF-8, even on Windows, instead of the system's code page.
     assert run("tree", "/a").stdout.decode().splitlines()[1] == f"└── {TEXT}"
 
 
@@ -73,8 +73,8 @@ def test_values_pass_byte_for_byte():
     assert run("get", "/a", PYTHONIOENCODING="cp1252").stdout == value
 
 
-def test_a_translated_file_is_utf_8(tmp_path):
-    """TOML is UTF-8, so the server refused a file that was redirected in another encoding."""
+def test_config_from_zookeeper_prints_utf_8_in_any_encoding(tmp_path):
+    """TOML must be UTF-8, so the server would refuse output redirected in another encoding."""
     file = tmp_path / "zoo.cfg"
     file.write_text(f"clientPort=2181\n{TEXT.replace(' ', '')}=1\n", encoding="utf-8")
     words = ("config", "from-zookeeper", str(file), "--id", "1")
@@ -82,8 +82,8 @@ def test_a_translated_file_is_utf_8(tmp_path):
     assert "grüße東京" in run(*words, PYTHONIOENCODING="latin-1").stdout.decode()
 
 
-def test_a_reader_may_close_the_pipe():
-    """On Windows, `coord docs guarantees | head` ended in a traceback."""
+def test_writing_to_a_closed_pipe_exits_with_0_and_no_error():
+    """Otherwise `coord docs guarantees | head` would end in a traceback on Windows."""
     reader, writer = os.pipe()
     os.close(reader)
     with os.fdopen(writer, "wb") as closed:
@@ -105,8 +105,7 @@ def test_a_reader_may_close_the_pipe():
         ("export / --readable - >&-", exits.STORAGE),
     ],
 )
-def test_a_closed_stream_discards_all_but_a_copy_of_the_data(command, code):
-    """These commands ended in an AttributeError."""
+def test_a_closed_stdout_or_stderr_is_an_error_only_if_an_export_writes_to_it(command, code):
     done = subprocess.run(
         ["sh", "-c", f'"$@" {command}', "sh", *COORD], capture_output=True, check=False
     )
@@ -120,8 +119,8 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, file n
 
 @on_linux
 @pytest.mark.usefixtures("hosts")
-def test_mirror_refuses_a_name_that_the_locale_lacks(tmp_path):
-    """It used to end in a traceback after writing some of the files."""
+def test_mirror_refuses_a_name_that_the_locale_cannot_encode(tmp_path):
+    """Otherwise it would crash after writing some of the files."""
     run("txn", "create /m", "create /m/a 1", "create /m/東 2")
     words = ("mirror", "pull", "/m", str(tmp_path), "--once")
 
@@ -132,7 +131,7 @@ def test_mirror_refuses_a_name_that_the_locale_lacks(tmp_path):
 
 
 @on_linux
-def test_a_configured_path_that_the_locale_lacks_is_explained(tmp_path):
+def test_serve_check_explains_a_path_that_the_locale_cannot_encode(tmp_path):
     file = tmp_path / "coord.toml"
     text = f"node.id = 1\nnode.dir = '{tmp_path}/東'\ncluster.initial = '1=127.0.0.1:2281'"
     file.write_text(text, encoding="utf-8")
@@ -142,8 +141,8 @@ def test_a_configured_path_that_the_locale_lacks_is_explained(tmp_path):
 
 
 @on_linux
-def test_the_agent_refuses_a_command_that_the_locale_lacks(tmp_path):
-    """The file passed the check, and the task then failed at every attempt to run the command."""
+def test_the_agent_refuses_a_command_that_the_locale_cannot_encode(tmp_path):
+    """Otherwise the file would pass the check, and every attempt to run the command would fail."""
     file = tmp_path / "agent.toml"
     text = "[[render]]\ntemplate = 'haproxy'\ndest = 'out'\nvar.service = '東'\nreload = 'echo 東'"
     file.write_text(text, encoding="utf-8")

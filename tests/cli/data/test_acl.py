@@ -1,4 +1,4 @@
-"""``coord acl``, and how commands learn who asks: never from the command line."""
+"""``coord acl``, and the sources of credentials, which are never command-line arguments."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ def _run(
         ("x509:CN=app,O=x:r", Acl(1, "x509", "CN=app,O=x")),
     ],
 )
-def test_entries_are_read(text: str, entry: Acl) -> None:
-    """scheme:id:perms, where the id may have colons of its own."""
+def test_acl_entries_are_parsed_and_formatted(text: str, entry: Acl) -> None:
+    """The syntax is scheme:id:perms, and the id may contain colons."""
     assert acl_syntax.parse(text) == entry
     assert acl_syntax.parse(acl_syntax.shown(entry)) == entry
 
@@ -86,8 +86,7 @@ def test_wrong_entry_is_a_usage_error(text: str, complaint: str) -> None:
 
 
 @given(st.integers(1, ALL))
-def test_letters_say_all_permissions(permissions: int) -> None:
-    """Every set of permissions has letters, which are read back."""
+def test_every_permission_set_round_trips_through_its_letters(permissions: int) -> None:
     entry = Acl(permissions, "world", "anyone")
 
     assert acl_syntax.parse(acl_syntax.shown(entry)) == entry
@@ -96,8 +95,7 @@ def test_letters_say_all_permissions(permissions: int) -> None:
 # --- get and set --------------------------------------------------------------------------------
 
 
-def test_acl_is_printed_as_it_is_set() -> None:
-    """The lines of get are arguments of set."""
+def test_the_output_of_acl_get_is_valid_input_for_acl_set() -> None:
     cluster = CommandCluster({"/a": b""})
     run = partial(_run, cluster, env={"COORD_AUTH": "digest:super:test"})
     first = run("acl", "set", "/a", f"digest:{SUPER}:cdrwa", "world:anyone:r")
@@ -120,8 +118,7 @@ def test_acl_as_json() -> None:
     assert found["acl"] == [{"scheme": "ip", "id": "10.0.0.1", "perms": "ra"}]
 
 
-def test_conditional_set_of_an_acl() -> None:
-    """With another version than the ACL's nothing is changed."""
+def test_acl_set_with_a_wrong_version_and_acl_get_of_a_missing_znode_fail() -> None:
     cluster = CommandCluster({"/a": b""})
     refused = _run(cluster, "acl", "set", "/a", "world:anyone:cdrwa", "--version", "3")
     missing = _run(cluster, "acl", "get", "/none")
@@ -131,8 +128,8 @@ def test_conditional_set_of_an_acl() -> None:
     assert missing.exit_code == exits.NO_NODE
 
 
-def test_acl_that_nobody_can_change_is_pointed_out() -> None:
-    """Without an admin entry only the super user can repair it: said, on the error stream."""
+def test_acl_set_warns_if_no_entry_grants_admin() -> None:
+    """Only the super user can change such an ACL."""
     cluster, other = CommandCluster({"/a": b""}), CommandCluster({"/a": b""})
 
     assert "no entry grants admin" in _run(cluster, "acl", "set", "/a", "world:anyone:r").stderr
@@ -142,9 +139,8 @@ def test_acl_that_nobody_can_change_is_pointed_out() -> None:
 # --- ids of users -------------------------------------------------------------------------------
 
 
-def test_digest_of_a_password(tmp_path: Path) -> None:
-    """The password comes from a file, a variable or a prompt with confirmation; the id is
-    ZooKeeper's and an entry of an ACL with permissions added."""
+def test_acl_digest_reads_the_password_from_a_file_a_variable_or_a_prompt(tmp_path: Path) -> None:
+    """The printed id is the same as ZooKeeper's."""
     file = tmp_path / "password"
     file.write_text("test\nnot this\n")
     results = [
@@ -160,7 +156,7 @@ def test_digest_of_a_password(tmp_path: Path) -> None:
     assert _run(CommandCluster(), "acl", "digest", "a:b", stdin="x\nx\n").exit_code == exits.REFUSED
 
 
-# --- who asks -----------------------------------------------------------------------------------
+# --- credentials --------------------------------------------------------------------------------
 
 
 def test_every_command_that_contacts_a_cluster_takes_credentials() -> None:
@@ -179,8 +175,9 @@ def test_every_command_that_contacts_a_cluster_takes_credentials() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", DATA_COMMANDS)
-def test_every_data_command_says_who_asks(name: str, tmp_path: Path) -> None:
-    """File, variable and prompt are handed to the client together, each once."""
+def test_data_commands_merge_the_credentials_from_file_variable_and_prompt(
+    name: str, tmp_path: Path
+) -> None:
     file = tmp_path / "auth"
     file.write_text("# users\n\ndigest:alice:se:cret\ndigest:bob:hunter2\n")
     cluster = CommandCluster({"/a": b""})
@@ -201,7 +198,6 @@ def test_every_data_command_says_who_asks(name: str, tmp_path: Path) -> None:
 
 
 def test_auth_file_may_be_named_by_a_variable(tmp_path: Path) -> None:
-    """COORD_AUTH_FILE is --auth-file; without any of them nobody asks in particular."""
     file = tmp_path / "auth"
     file.write_text("digest:alice:secret")
     cluster = CommandCluster({"/a": b""})
@@ -230,10 +226,9 @@ def test_an_empty_auth_file_is_accepted_with_a_warning(tmp_path: Path) -> None:
         (b"#" * (FILE_BYTES_MAX + 1), "more than"),
     ],
 )
-def test_wrong_auth_file_is_said_without_its_secrets(
+def test_an_invalid_auth_file_is_reported_without_quoting_its_secrets(
     tmp_path: Path, content: bytes, complaint: str
 ) -> None:
-    """Exit 78 names file and line; what stands there is not repeated, and nothing is sent."""
     file = tmp_path / "auth"
     file.write_bytes(content)
     cluster = CommandCluster({"/a": b""})
@@ -246,7 +241,6 @@ def test_wrong_auth_file_is_said_without_its_secrets(
 
 
 def test_client_library_is_given_the_credentials() -> None:
-    """The real opener hands them to the client, which refuses an impossible one by itself."""
     target = context.Target("127.0.0.1:1", 1.0, as_json=False, auth=(("digest", "a:b"),))
     client = context._open(target)
 

@@ -46,13 +46,11 @@ def counts(result):
     ("sort", "first"),
     [("bytes", ("/app/big", 2)), ("count", ("/app/many", 6)), ("history", ("/app/gone", 0))],
 )
-def test_the_total_is_followed_by_the_ranking(hosts, sort, first):
-    """Each order ranks another subtree first, including one that was deleted."""
+def test_du_prints_the_total_and_then_the_largest_subtree_for_each_sort_key(hosts, sort, first):
     assert counts(du(hosts, "/app", "--json", "--top", "1", "--sort", sort)) == [("/app", 9), first]
 
 
-def test_the_table_says_when_it_is_truncated(hosts):
-    """Sizes have units, and the note goes to stderr."""
+def test_a_truncated_table_has_a_note_on_stderr(hosts):
     result = du(hosts, "/app", "--depth", "1", "--top", "2")
     header, total, big, _ = (line.split() for line in result.stdout.splitlines())
     assert header == ["size", "znodes", "history", "path"]
@@ -60,14 +58,13 @@ def test_the_table_says_when_it_is_truncated(hosts):
     assert "showing 2 of 3 subtrees" in result.stderr
 
 
-def test_a_stale_read_under_a_chroot(hosts):
-    """It needs no session, and prints paths as the user writes them."""
+def test_a_stale_read_prints_paths_relative_to_the_chroot(hosts):
+    """A stale read uses no session."""
     result = du(f"{hosts}/app", "--json", "--top", "2", "--level", "stale")
     assert counts(result) == [("/", 9), ("/big", 2), ("/big/value", 1)]
 
 
-def test_what_is_left_out_is_reported(hosts):
-    """The rest is printed, and the owner sees everything."""
+def test_unreadable_subtrees_are_omitted_with_an_error(hosts):
     result = du(hosts, code=exits.REFUSED)
     assert "/app/big" in result.stdout
     assert "vault" not in result.output
@@ -75,13 +72,12 @@ def test_what_is_left_out_is_reported(hosts):
     assert counts(du(hosts, "--json", COORD_AUTH="digest:ann:pw"))[1] == ("/vault", 1)
 
 
-def test_only_a_path_without_history_is_missing(hosts):
-    """A deleted subtree still takes space."""
+def test_du_accepts_a_deleted_path_with_history_but_not_an_unknown_path(hosts):
+    """The history of a deleted subtree still uses space."""
     assert counts(du(hosts, "/app/gone", "--json")) == [("/app/gone", 0)]
     assert "/app/typo does not exist" in du(hosts, "/app/typo", code=exits.NO_NODE).stderr
 
 
-def test_an_older_server_is_named_as_the_cause(hosts, monkeypatch):
-    """It does not know the opcode."""
+def test_du_reports_the_required_version_if_the_server_lacks_the_opcode(hosts, monkeypatch):
     monkeypatch.delitem(native_requests.OTHERS, rq.USAGE)
     assert "newer than 0.3.0" in du(hosts, code=exits.REFUSED).stderr

@@ -43,28 +43,26 @@ def test_each_match_is_one_line(hosts, monkeypatch):
     assert find(hosts, "db1", "/app", "--in", "paths").output.splitlines() == lines[:1]
 
 
-def test_the_chroot_is_neither_searched_nor_printed(hosts):
-    """A stale read works without a session."""
+def test_the_chroot_prefix_is_neither_searched_nor_printed(hosts):
+    """The test uses a stale read, which needs no session."""
     result = find(f"{hosts}/app", "app", "--json", "--level", "stale")
     assert json.loads(result.stdout) == {"path": "/url", "excerpt": "app\n\x1b[2Jhost=DB1:5432"}
 
 
-def test_what_is_left_out_is_reported(hosts):
-    """The owner finds the protected value."""
+def test_unreadable_znodes_are_omitted_with_an_error(hosts):
     result = find(hosts, "password", code=exits.REFUSED)
     assert (result.stdout, result.stderr) == ("", "the search left out what you cannot read in /\n")
     assert find(hosts, "password", COORD_AUTH="digest:ann:pw").output == "/vault: db1 password\n"
 
 
 def test_exit_codes(hosts):
-    """As with grep, no match is silent."""
+    """As with grep, a search without a match fails and prints nothing."""
     assert find(hosts, "db2", "/app", code=exits.REFUSED).output == ""
     assert "/typo does not exist" in find(hosts, "db1", "/typo", code=exits.NO_NODE).stderr
     assert "1 to 256 characters" in find(hosts, "", code=exits.USAGE).stderr
     assert "UTF-8" in find(hosts, "\udcff", code=exits.USAGE).stderr
 
 
-def test_an_older_server_is_named_as_the_cause(hosts, monkeypatch):
-    """It does not know the opcode."""
+def test_find_reports_the_required_version_if_the_server_lacks_the_opcode(hosts, monkeypatch):
     monkeypatch.delitem(native_requests.OTHERS, rq.SEARCH)
     assert "newer than 0.3.0" in find(hosts, "db1", code=exits.REFUSED).stderr

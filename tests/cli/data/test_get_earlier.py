@@ -1,4 +1,4 @@
-"""Reading a znode at an earlier revision, and how far back ``coord status`` says that works."""
+"""Reading a znode at an earlier revision, and the oldest revision in ``coord status``."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def hosts():
 
 @pytest.fixture
 def client(hosts):
-    """It has authenticated, unlike the command line."""
+    """A client that has authenticated, unlike the commands under test."""
     with sync.connect(hosts, auth=[("digest", "ann:pw")]) as client:
         yield client
 
@@ -44,8 +44,8 @@ def run(hosts, *argv, fails=False):
 
 
 @pytest.mark.slow
-def test_an_earlier_read_returns_what_a_read_returned_then(client, monkeypatch):
-    """The whole Stat too, except for pzxid, with pages that end inside transactions."""
+def test_get_at_a_revision_returns_the_data_and_stat_of_that_revision(client, monkeypatch):
+    """The pzxid is not compared. History pages are small, so that some end inside a transaction."""
     monkeypatch.setattr(subtree_history, "SCANNED_MAX", 7)
     rng, paths, seen = random.Random(1), ("/", "/a", "/a/b", "/a/c", "/ab"), {}
 
@@ -71,7 +71,7 @@ def test_an_earlier_read_returns_what_a_read_returned_then(client, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", [CreateMode.PERSISTENT, CreateMode.EPHEMERAL])
-def test_the_acl_then_and_the_latest_one_must_both_allow_it(hosts, client, mode):
+def test_get_at_a_revision_needs_permission_in_both_the_old_and_the_latest_acl(hosts, client, mode):
     """No other znode's ACL matters, not even that of a deleted parent."""
     client.create("/p", acl=OWN)
     for name, acl in (("then", OWN), ("now", OPEN), ("gone", OPEN), ("open", OPEN)):
@@ -90,8 +90,8 @@ def test_the_acl_then_and_the_latest_one_must_both_allow_it(hosts, client, mode)
         assert other.get("/p/open", revision=revision).data == b"old"
 
 
-def test_the_command_reads_below_a_chroot_and_explains_refusals(hosts, client):
-    """A stale read has no session."""
+def test_get_revision_works_under_a_chroot_and_explains_invalid_revisions(hosts, client):
+    """A stale read is tested too, because it uses no session."""
     old = client.put("/app/a", b"old", make_parents=True).mzxid
     client.set("/app/a", b"new")
     get = (f"{hosts}/app", "get", "/a", "--revision")
@@ -109,8 +109,8 @@ def test_the_command_reads_below_a_chroot_and_explains_refusals(hosts, client):
 
 
 @pytest.mark.parametrize("unknown", [{"single"}, {"single", "since", "until"}])
-def test_an_older_server_is_refused(client, monkeypatch, unknown):
-    """It ignores the arguments that it does not know."""
+def test_get_at_a_revision_raises_unimplemented_on_an_older_server(client, monkeypatch, unknown):
+    """An older server silently ignores unknown arguments."""
     revision = client.put("/a", b"old").mzxid
     client.set("/a", b"new")
 
@@ -129,8 +129,8 @@ def test_an_older_server_is_refused(client, monkeypatch, unknown):
 
 
 @pytest.mark.slow
-def test_a_revert_to_what_the_status_shows_works(hosts, client):
-    """On a new cluster and after history was dropped. One revision further back is refused."""
+def test_revert_accepts_the_oldest_revision_and_time_that_status_shows(hosts, client):
+    """This holds on a new cluster and after drop-history. Reading an older revision fails."""
     for number in range(70):
         client.put("/a", b"%d" % number)
     for drops in (False, True):

@@ -1,4 +1,4 @@
-"""No command leaves a znode more open than its parent without saying so."""
+"""``--inherit-acl``, and the warning when a znode becomes more open than its parent."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ def acls_below(world, path="/app"):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("argv", CREATES, ids=" ".join)
-def test_a_script_is_warned_and_gets_the_released_result(world, argv):
+def test_a_non_interactive_create_under_a_protected_parent_warns_and_stays_open(world, argv):
+    """The new znode gets the open ACL, as in earlier releases."""
     warned = world.run(*argv, **AS_ANN)
     assert acls_below(world) == {OPEN}
     assert warned.stderr.count("will be open to everyone, unlike /app (digest:ann:x:cdrwa)") == 1
@@ -59,7 +60,7 @@ def test_inherit_protects_every_new_znode(world, argv):
     assert acls_below(world) == {(ANN,)}
 
 
-def test_nothing_is_said_unless_a_znode_is_opened(world):
+def test_no_warning_unless_a_new_znode_is_more_open_than_its_parent(world):
     world.client.create("/app/old", acl=[ANN])
     world.client.create("/open")
 
@@ -71,13 +72,13 @@ def test_nothing_is_said_unless_a_znode_is_opened(world):
     assert "warning" not in world.run("create", "/app/denied", code=1).stderr
 
 
-def test_the_warning_is_json_with_json(world):
+def test_the_json_option_formats_the_warning_as_json(world):
     result = world.run("create", "/app/a", "--json", **AS_ANN)
 
     assert "--inherit-acl" in json.loads(result.stderr)["warning"]
 
 
-def test_a_failure_is_still_one_json_value(world):
+def test_an_error_and_a_warning_are_printed_as_one_json_value(world):
     result = world.run("txn", "check /app 7", "create /app/a", "--json", code=1, **AS_ANN)
     failure = json.loads(result.stderr)
 
@@ -97,7 +98,7 @@ def test_a_hidden_acl_is_copied_without_locking_the_user_out(world, perms, argv)
     assert "will be open to everyone" in world.run("create", "/app/z", **AS_BOB).stderr
 
 
-def test_an_anonymous_caller_gets_an_exact_copy_and_is_told_of_the_lockout(world):
+def test_an_anonymous_caller_gets_the_exact_parent_acl_and_a_lockout_warning(world):
     drop_box = (ANN, Acl(CREATE, "world", "anyone"))
     world.client.set_acl("/app", drop_box)
 
@@ -122,7 +123,7 @@ def test_a_transaction_that_replaces_a_znode_can_keep_its_acl(world):
     assert "unlike the znode that it replaces" in world.run(*argv, **AS_ANN).stderr
 
 
-def test_a_chroot_hides_no_parent(world):
+def test_the_warning_and_inherit_acl_use_a_parent_above_the_chroot(world):
     warned = world.run("create", "-p", "/a", chroot="/app/open", **AS_ANN)
     world.run("create", "-p", "/a/b", "--inherit-acl", chroot="/app/safe", **AS_ANN)
 
@@ -131,7 +132,7 @@ def test_a_chroot_hides_no_parent(world):
     assert "unlike / (" in world.run("txn", "create /x", chroot="/app", **AS_ANN).stderr
 
 
-def test_acl_set_notes_what_it_opens(world):
+def test_acl_set_warns_if_it_grants_more_than_the_old_acl_or_the_parent(world):
     world.client.create("/app/a", acl=[ANN])
     world.client.create("/app/open")
 
@@ -159,7 +160,7 @@ def test_acl_set_does_not_copy_masked_hashes(world):
 
 
 @pytest.mark.parametrize("inherit", [False, True])
-def test_an_anonymous_push_says_that_it_widens_the_acl(world, tmp_path, inherit):
+def test_an_anonymous_mirror_push_warns_of_a_wider_acl_unless_it_inherits(world, tmp_path, inherit):
     parent = (ANN, Acl(CREATE | READ, "world", "anyone"))
     world.client.set_acl("/app", parent)
     (tmp_path / "a").write_text("v")
@@ -174,8 +175,8 @@ def test_an_anonymous_push_says_that_it_widens_the_acl(world, tmp_path, inherit)
 @pytest.mark.parametrize(
     ("answer", "acls"), [(b"\n", {(ANN,)}), (b"n\n", {OPEN}), (b"\x04", set())]
 )
-def test_a_person_is_asked(world, answer, acls):
-    """The value is typed too, and its Ctrl-D must not count as the answer."""
+def test_an_interactive_user_is_asked_whether_to_protect_the_new_znodes(world, answer, acls):
+    """The value is typed too, and the Ctrl-D that ends it must not count as the answer."""
     script = "set -m; coord set -p /app/a/b -; true"
     assert "Protect it" in on_terminal(world, script, b"v\n\x04" + answer)
     assert acls_below(world) == acls
@@ -184,7 +185,7 @@ def test_a_person_is_asked(world, answer, acls):
 @pytest.mark.slow
 @pytest.mark.parametrize("script", ["coord create /app/a; true", "exec coord create /app/a"])
 def test_a_script_on_a_terminal_is_not_asked(world, script):
-    """The second is how `docker exec -t` runs a command, which would wait forever."""
+    """`docker exec -t` runs a command as in the second case, and a prompt would wait forever."""
     screen = on_terminal(world, script, b"")
 
     assert "add --inherit-acl" in screen

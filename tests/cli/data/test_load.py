@@ -60,14 +60,14 @@ class Site(World):
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    """A page ends at each znode, including the excluded ones."""
+    """A cluster that lists one znode per page, so that pages also end at excluded znodes."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(subtree_states, "LISTED_MAX", 1)
     with Cluster(1) as cluster, sync.connect(cluster.hosts, auth=[("digest", "ann:pw")]) as client:
         yield Site(cluster.hosts, client)
 
 
-def test_the_guides_pipeline_never_shows_the_secret(site):
+def test_the_pipeline_in_the_export_guide_never_prints_the_secret(site):
     search = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     env = {**os.environ, "COORD_HOSTS": site.hosts, "PATH": search}
 
@@ -96,7 +96,7 @@ def test_the_guides_pipeline_never_shows_the_secret(site):
     assert "digest:dba" not in log
 
 
-def test_check_tells_equal_from_different_and_a_second_load_does_nothing(site):
+def test_check_detects_differences_and_a_second_load_changes_nothing(site):
     site.make(app_other=b"", app_more=b"")
     znodes = {"a/b": {"value": "1"}}
     site.load(znodes, "--check", code=exits.DIFFERS)
@@ -129,7 +129,7 @@ def test_a_mistyped_exclusion_neither_exports_nor_overwrites_nor_deletes(site, t
     assert "matches no znode" in site.load({"other": {"value": "1"}}, *flags).stderr
 
 
-def test_a_mistyped_exclusion_protects_the_descendants_of_an_unchanged_znode(site):
+def test_a_mistyped_exclusion_refuses_changes_below_the_similarly_named_znode(site):
     site.make(app_secrets_db=SECRET.encode())
     flags = ("--exclude", "/app/secret")
     assert "/app/secrets has nearly" in site.refusal({"secrets/db": {"value": "old"}}, *flags)
@@ -138,21 +138,21 @@ def test_a_mistyped_exclusion_protects_the_descendants_of_an_unchanged_znode(sit
     assert list(site.tree()) == ["/app", "/app/secrets", "/app/secrets/db"]
 
 
-def test_loading_at_an_excluded_path_does_not_advise_loading_everything_there(site):
+def test_loading_an_excluded_path_reports_it_as_excluded_and_not_as_missing(site):
     text = text_of({"db": {}}, path="/", excluded=["app"])
     refusal = site.load(text, code=exits.NO_NODE).stderr
     assert "/app was excluded" in refusal
     assert "does not exist" not in refusal
 
 
-def test_the_printed_undo_logs_in_as_the_load_did(site):
+def test_the_printed_undo_command_uses_the_same_auth_file_as_the_load(site):
     site.client.create("/app", b"old", acl=OWN)
     Path("my login").write_text(ANN["COORD_AUTH"], "utf-8")
     site.undo(site.load({".": {"value": "new"}}, "--auth-file", "my login").stdout)
     assert site.client.get("/app").data == b"old"
 
 
-def test_the_printed_undo_turns_tls_off_as_the_load_did(site):
+def test_the_printed_undo_command_keeps_the_no_tls_option(site):
     printed = site.load({".": {}}, "--no-tls", COORD_TLS="true").stdout
     site.undo(printed, COORD_TLS="true")
     assert not site.tree()
@@ -177,7 +177,7 @@ def test_values_and_hashes_are_printed_only_on_request(site, form):
         assert secret not in hidden
 
 
-def test_opening_a_znode_needs_its_own_option(site):
+def test_widening_an_acl_requires_allow_open(site):
     site.client.create("/app", acl=LOCAL)
     znodes = {".": {"acl": ["world:anyone:cdrwa"]}}
     for flags in ([], ["--dry-run"], ["--allow-lockout"]):
@@ -195,7 +195,7 @@ def test_opening_a_znode_needs_its_own_option(site):
         ("new", f"digest:{digest_id('bob', 'pw', 'sha256')}:cdrwa"),
     ],
 )
-def test_a_lockout_needs_its_own_option(site, name, entry):
+def test_an_acl_that_locks_the_caller_out_requires_allow_lockout(site, name, entry):
     site.make(app=b"")
     site.load({"own": {"acl": [f"digest:{digest_id('ann', 'pw')}:r"]}}, **ANN)
     znodes = {name: {"acl": [entry]}}
@@ -206,7 +206,7 @@ def test_a_lockout_needs_its_own_option(site, name, entry):
 @pytest.mark.parametrize(
     ("entry", "acl"), [({"value": "1"}, LOCAL), ({"value": ""}, LOCAL), ({}, OWN)]
 )
-def test_a_znode_that_cannot_be_loaded_is_an_error(site, entry, acl):
+def test_loading_over_an_ephemeral_znode_is_refused_unless_it_is_excluded(site, entry, acl):
     site.make(app=b"")
     site.client.create("/app/a", mode=CreateMode.EPHEMERAL, acl=acl)
     site.load({".": {}}, "--delete", "--check")
@@ -216,7 +216,7 @@ def test_a_znode_that_cannot_be_loaded_is_an_error(site, entry, acl):
     site.load(znodes, "--exclude", "/app/a")
 
 
-def test_a_mistyped_exclusion_neither_exports_nor_deletes(site):
+def test_export_load_cp_and_revert_refuse_a_mistyped_exclusion(site):
     before = site.make(app_db=b"", other=b"")
     site.make(app_secrets=b"1")
     Path("in").write_text(text_of({"db": {}}), "utf-8")
@@ -243,7 +243,7 @@ def test_a_first_deploy_and_its_undo_work_before_the_excluded_znode_exists(site)
 
 
 @pytest.mark.parametrize("name", ["cert", "cert/url"])
-def test_later_deploys_and_their_undo_work_without_the_znode_that_the_file_excludes(site, name):
+def test_repeated_loads_and_undo_work_if_an_excluded_znode_does_not_exist(site, name):
     for value in "12":
         result = site.load(text_of({name: {"value": value}}, excluded=["certs"]), "--delete")
     site.undo(result.stdout)
@@ -262,7 +262,7 @@ def test_the_printed_undo_works_if_only_the_source_has_the_excluded_znode(site):
 
 
 @pytest.mark.parametrize("login", [{}, ANN])
-def test_an_excluded_subtree_is_neither_needed_nor_printed(site, login):
+def test_an_excluded_subtree_needs_no_read_permission_and_is_not_printed(site, login):
     before = site.make(app_z=b"1")
     for path in ("/app/s", "/app/s/key"):
         site.client.create(path, SECRET.encode(), acl=OWN)
@@ -280,7 +280,7 @@ def test_an_excluded_subtree_is_neither_needed_nor_printed(site, login):
     assert "/app/s/key" in site.tree()
 
 
-def test_an_exclusion_does_not_confirm_a_name_below_an_unreadable_znode(site):
+def test_an_exclusion_does_not_reveal_the_child_names_of_an_unreadable_znode(site):
     site.make(app=b"")
     site.client.create("/app/s", acl=OWN)
     before = site.client.sync()
@@ -292,7 +292,8 @@ def test_an_exclusion_does_not_confirm_a_name_below_an_unreadable_znode(site):
     assert right == wrong
 
 
-def test_keeping_acls_warns_of_a_private_value_but_not_of_another_environment(site):
+def test_cp_keep_acls_warns_only_if_a_private_value_gains_readers(site):
+    """Readers that merely differ between the staging and production trees cause no warning."""
     staging, production = ((*OWN, Acl(READ, "sasl", it)) for it in ("staging", "production"))
     site.client.create("/app", acl=staging)
     site.client.create("/app/db", b"1", acl=staging)
@@ -306,7 +307,7 @@ def test_keeping_acls_warns_of_a_private_value_but_not_of_another_environment(si
         assert "sasl:production can read" in warning
 
 
-def test_a_change_in_a_long_line_and_a_space_after_a_name_are_visible(site):
+def test_the_diff_shows_changes_in_a_long_line_and_a_trailing_space_in_a_name(site):
     line = "x" * 500 + "{0}1" + "y" * 500 + "2{0}" + "z" * 500
     site.make(app_a=line.format("old").encode())
     printed = site.load({"a": {"value": line.format("new")}, "a ": {}}, "--show-values").stdout
@@ -314,7 +315,7 @@ def test_a_change_in_a_long_line_and_a_space_after_a_name_are_visible(site):
         assert part in printed
 
 
-def test_a_server_that_ignores_exclusions_still_exports_and_loads(site, monkeypatch):
+def test_export_and_revert_work_with_a_server_that_ignores_exclusions(site, monkeypatch):
     monkeypatch.setattr("coord.node.admin.requests.subtrees_below", lambda *_: Subtrees())
     site.make(app_a_db=b"1", app_z=b"1")
     site.client.create("/app/a/s", acl=OWN)
@@ -328,7 +329,7 @@ def test_a_server_that_ignores_exclusions_still_exports_and_loads(site, monkeypa
     assert "/app/z/other" in site.run(*words, chroot="/app", code=exits.REFUSED).stderr
 
 
-def test_the_undo_of_a_load_hides_what_the_load_hid(site):
+def test_the_undo_command_shows_values_only_if_the_load_did(site):
     site.make(app_key=SECRET.encode())
     printed = site.load({"key": {"value": SECRET * 2}}).stdout
     for value in (SECRET, SECRET * 2):
@@ -345,7 +346,7 @@ def test_a_revert_that_hides_values_does_not_quote_a_broken_file(site):
     assert SECRET not in site.run(*words, "--hide-values", code=exits.REFUSED).output
 
 
-def test_each_change_in_long_lines_is_shown_or_announced(site):
+def test_the_diff_of_long_lines_shows_each_change_or_notes_that_there_are_more(site):
     def shown(old, new):
         site.make(app=old.encode())
         return site.load({".": {"value": new}}, "--show-values").stdout
@@ -385,7 +386,7 @@ def test_a_role_with_an_admin_grant_is_not_locked_out(site, grant):
         assert "--allow-lockout" in site.refusal(znodes, COORD_AUTH="digest:ci:ci-password")
 
 
-def test_a_stale_file_does_not_bring_a_former_password_back(site):
+def test_loading_an_acl_with_an_old_password_hash_requires_allow_open(site):
     site.client.create("/app", acl=(*LOCAL, Acl(READ, "digest", digest_id("web", "new"))))
     znodes = {".": {"acl": ["ip:127.0.0.1:cdrwa", f"digest:{digest_id('web', 'former')}:r"]}}
     assert "another password" in site.refusal(znodes)
@@ -397,7 +398,7 @@ def test_running_out_of_memory_is_not_a_traceback(site, monkeypatch):
     assert "out of memory" in site.load({"a": {}}, code=exits.SOFTWARE).stderr
 
 
-def test_a_person_at_a_terminal_is_asked_and_sees_the_values_but_a_script_does_not(site):
+def test_the_confirmation_prompt_shows_values_only_in_an_interactive_shell(site):
     Path("in").write_text(text_of({".": {"value": SECRET}}), "utf-8")
     assert SECRET not in on_terminal(site, "coord load /app in; true", b"n\n")
     assert not site.tree()
@@ -405,7 +406,7 @@ def test_a_person_at_a_terminal_is_asked_and_sees_the_values_but_a_script_does_n
     assert site.client.get("/app").data == SECRET.encode()
 
 
-def test_the_rest_of_a_partly_loaded_exclusion_is_neither_printed_nor_deleted(site):
+def test_loading_into_an_excluded_subtree_neither_prints_nor_deletes_the_rest(site):
     site.make(app_s=SECRET.encode(), app_s_key=SECRET.encode())
     text = text_of({"s/new": {}}, excluded=["s"])
     Path("in").write_text(text, "utf-8")

@@ -1,4 +1,4 @@
-"""``coord cp``, ``coord acl set --recursive``, and what a revert says and does about ACLs."""
+"""``coord cp``, ``coord acl set --recursive``, and the handling of ACLs in ``coord revert``."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def acls(world, path="/app"):
 
 
 def interrupt(patch, after):
-    """Press Ctrl-C after so many transactions."""
+    """Press Ctrl-C after ``after`` transactions."""
     calls = iter(range(after - 1))
 
     def progress(_self, stage, _count):
@@ -56,7 +56,7 @@ def interrupt(patch, after):
     patch.setattr(Progress, "progress", progress)
 
 
-def test_cp_merges_replaces_and_is_undone(world):
+def test_cp_merges_or_replaces_a_subtree_and_can_be_undone(world):
     world.make(app_a=b"1", app_b_c=b"2", to_a=b"old", to_extra=b"x")
     before = world.tree("/to")
     world.run("cp", "/app", "/to", code=exits.REFUSED)
@@ -75,7 +75,7 @@ def test_cp_merges_replaces_and_is_undone(world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("target", ["/app", "/app/new", "/app/missing/new"])
-def test_a_copy_that_opens_production_offers_one_that_does_not(world, target):
+def test_a_cp_that_would_open_a_protected_target_warns_and_suggests_keep_acls(world, target):
     world.make(app_db=b"30", staging_db=b"50", staging_more_x=b"1")
     protect(world)
     warned = world.run("cp", "/staging", target, **ANN, code=exits.REFUSED).stderr
@@ -114,7 +114,7 @@ def test_a_parent_that_is_restricted_during_the_prompt_stops_the_copy(world, mon
 @pytest.mark.parametrize(
     "words", [("/app", "-r", "--only-missing"), ("/app/password",), ("/app/password", "-r")]
 )
-def test_a_recreated_parent_is_reported_and_protected_again(world, words):
+def test_revert_warns_of_a_parent_recreated_open_and_restore_acls_protects_it(world, words):
     world.make(app=b"old", app_password=b"x")
     protect(world)
     good = world.client.sync()
@@ -149,7 +149,7 @@ def test_an_undo_warns_of_a_parent_that_was_restricted_since(world):
     assert world.tree("/app/a/b") == {"/app/a/b": (b"1", ANNS)}
 
 
-def test_an_excluded_heartbeat_does_not_stop_a_revert(world, monkeypatch):
+def test_a_concurrent_write_to_an_excluded_znode_does_not_stop_a_revert(world, monkeypatch):
     good = world.make(app_db=b"good", app_beat=b"0")
     world.make(app_db=b"bad", app_beat=b"1", app_new_kept=b"")
     monkeypatch.setattr(run, "confirm", lambda _: world.make(app_beat=b"2"))
@@ -161,8 +161,8 @@ def test_an_excluded_heartbeat_does_not_stop_a_revert(world, monkeypatch):
     world.revert("/app", good, "-r", "--exclude", "/beat", code=exits.USAGE)
 
 
-def test_a_subtree_is_protected_and_that_is_undone(world):
-    """Including the path of a lock."""
+def test_recursive_acl_set_protects_a_subtree_and_can_be_undone(world):
+    """Lock paths are changed too. Excluded and ephemeral znodes are not."""
     world.make(app_a_b=b"1", app_c=b"2", app_d=b"", app_public_x=b"")
     world.client.lock("/app/lock").acquire().release()
     world.client.create("/app/live", mode=CreateMode.EPHEMERAL)
@@ -179,7 +179,7 @@ def test_a_subtree_is_protected_and_that_is_undone(world):
     assert acls(world) == {OPEN}
 
 
-def test_a_mistyped_exclusion_opens_nothing(world):
+def test_recursive_acl_set_refuses_to_open_a_subtree_if_an_exclusion_is_mistyped(world):
     world.make(app_secrets_db=b"1")
     assert "matches no znode" in protect(world, "/app", "--exclude", "/app/secret").stderr
     words = ("acl", "set", "-r", "--yes", "/app", "world:anyone:cdrwa", "--exclude")
@@ -193,11 +193,11 @@ def test_a_mistyped_exclusion_opens_nothing(world):
     assert [path for path, (_, acl) in world.tree().items() if acl == OPEN] == ["/app"]
 
 
-def test_excluding_the_servers_own_subtree_is_no_mistake(world):
+def test_excluding_the_zookeeper_subtree_gives_no_warning(world):
     assert not protect(world, "/", "--exclude", "/zookeeper").stderr
 
 
-def test_a_subtree_that_opens_is_a_warning_and_a_long_preview_is_summarised(world):
+def test_opening_a_subtree_gives_a_warning_and_a_long_preview_is_summarised(world):
     world.make(**{f"app_n{it}": b"" for it in range(30)})
     protect(world)
     words = ("acl", "set", "-r", "/app", "auth::cdrwa", "world:anyone:r")
@@ -206,7 +206,7 @@ def test_a_subtree_that_opens_is_a_warning_and_a_long_preview_is_summarised(worl
     assert len(result.stdout.splitlines()) < 20
 
 
-def test_an_interrupted_handover_is_finished_by_the_same_caller(world, monkeypatch):
+def test_the_old_owner_can_finish_an_interrupted_acl_change_to_a_new_owner(world, monkeypatch):
     world.make(**{f"app_{one}_{two}": b"" for one in "abc" for two in "xy"})
     protect(world)
     words = ("acl", "set", "-r", "/app", TO_BOB, "-y")
@@ -217,13 +217,13 @@ def test_an_interrupted_handover_is_finished_by_the_same_caller(world, monkeypat
     assert "nothing to change" in world.run(*words, **BOB).stdout
 
 
-def test_a_mistyped_password_is_not_taken_for_the_callers(world):
+def test_acl_set_with_a_mistyped_password_warns_that_the_caller_cannot_undo_it(world):
     world.make(app=b"")
     entry = f"digest:{digest_id('ann', 'wp')}:cdrwa"
     assert "cannot undo" in world.run("acl", "set", "-r", "/app", entry, "--dry-run", **ANN).stderr
 
 
-def test_busy_and_foreign_znodes_do_not_stop_a_recursive_acl(world, monkeypatch):
+def test_recursive_acl_set_continues_after_concurrent_changes_and_denied_znodes(world, monkeypatch):
     world.make(app_beat=b"", app_job1=b"", app_job2=b"", app_theirs=b"")
     world.client.set_acl("/app/theirs", READ_ONLY)
 
@@ -250,7 +250,9 @@ def test_the_example_of_the_security_guide(world):
 
 
 def test_an_anonymous_load_never_lets_others_read_the_secret(world, tmp_path):
-    """They may share its address. The undo opens the latest ACL, which guards the history."""
+    """Other clients may share the caller's IP address. The undo opens the znode's latest ACL, which
+    also controls access to its history.
+    """
     world.client.create("/app", b"s3cret", acl=ANNS)
     world.run("export", "/app", "--file", tmp_path / "f", **ANN)
     world.make(to=b"old")
@@ -299,14 +301,14 @@ def test_an_undo_protects_a_value_that_was_written_since(world):
     assert world.tree() == {"/app": (b"new", ANNS)}
 
 
-def test_a_copy_into_its_own_subtree_can_be_run_again(world):
+def test_repeating_a_copy_into_a_child_of_the_source_changes_nothing(world):
     world.make(app_a=b"1")
     world.run("cp", "/app", "/app/old", "-y")
     assert "nothing to copy" in world.run("cp", "/app", "/app/old", "-y").stdout
     assert set(world.tree("/app/old")) == {"/app/old", "/app/old/a"}
 
 
-def test_the_missing_parents_of_a_copy_are_as_protected_as_their_parent(world):
+def test_parents_created_by_cp_inherit_the_acl_of_their_parent(world):
     """Anyone could otherwise delete the copy."""
     world.make(app_password=b"x")
     protect(world)

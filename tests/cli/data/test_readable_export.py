@@ -97,7 +97,7 @@ def test_a_protected_tree_moves_to_another_cluster_and_is_undone(site):
         assert other.tree() == {}
 
 
-def test_the_file_does_not_change_with_versions_sessions_or_locks(site):
+def test_the_export_omits_versions_ephemerals_and_locks(site):
     site.make(app_a=b"1")
     site.export()
     before = FILE.read_bytes()
@@ -124,7 +124,7 @@ def test_sequential_names_are_not_issued_again(site):
     assert max(site.client.children("/copy")) == f"job-{len(jobs):010}"
 
 
-def test_what_the_file_omits_is_kept_or_inherited(site):
+def test_values_and_acls_omitted_from_the_file_are_kept_or_inherited(site):
     site.client.create("/top", acl=OWN)
     site.client.create("/top/app", b"root", acl=LOCAL)
     site.client.create("/top/app/old", b"kept", acl=OWN)
@@ -164,7 +164,7 @@ def test_a_new_znode_inherits_the_acl_that_its_parent_gets(site):
     assert site.tree()["/app/secret"] == (b"s", LOCAL)
 
 
-def test_masked_hashes_are_announced_and_never_written(site):
+def test_export_warns_of_masked_hashes_and_loading_them_is_refused(site):
     site.client.create("/app", acl=(*OWN, Acl(ALL & ~ADMIN, "world", "anyone")))
     assert "masked" in site.export().stderr
     assert "digest:ann:x:cdrwa" in FILE.read_text("utf-8")
@@ -221,7 +221,7 @@ def test_znodes_that_the_file_lacks_are_deleted_only_on_request(site):
 
 
 @pytest.mark.parametrize("path", ["/app", "/app/keys", "/app/keys/db"])
-def test_no_part_of_a_file_deletes_what_it_excludes(site, path):
+def test_loading_any_part_of_a_file_with_delete_keeps_its_excluded_znodes(site, path):
     site.make(app_keys_db_old=b"1")
     file = {"coord_export": 1, "path": "/app", "excluded": ["keys"], "znodes": {"keys/db/new": {}}}
     FILE.write_text(json.dumps(file), "utf-8")
@@ -229,7 +229,7 @@ def test_no_part_of_a_file_deletes_what_it_excludes(site, path):
     assert sorted(site.client.children("/app/keys/db")) == ["new", "old"]
 
 
-def test_a_part_of_the_file_is_loaded_where_it_belongs(site):
+def test_a_subtree_of_the_file_can_be_loaded_at_its_original_or_another_path(site):
     site.make(app_db_host=b"1", app_other=b"1")
     site.export()
     site.make(app_db_host=b"2", app_other=b"2")
@@ -241,7 +241,7 @@ def test_a_part_of_the_file_is_loaded_where_it_belongs(site):
     assert [data for data, _ in site.tree().values()] == [b"", b"", b"1", b"2"]
 
 
-def test_a_chroot_and_gzip(site):
+def test_a_gzipped_export_from_one_chroot_loads_under_another(site):
     site.make(staging_app_a=b"1", staging_app_b=b"", prod=b"")
     site.export("--exclude", "/app/b", chroot="/staging")
     Path("packed").write_bytes(gzip.compress(FILE.read_bytes()))
@@ -251,7 +251,7 @@ def test_a_chroot_and_gzip(site):
     assert list(site.tree("/prod")) == ["/prod", "/prod/app", "/prod/app/a"]
 
 
-def test_a_mistake_is_reported_by_verify_and_revert(site):
+def test_verify_and_revert_report_the_position_of_an_error_in_the_file(site):
     write({"a": {"value": "1"}, "b": {"value": 2}})
     place = 'app.json: line 8, column 16, in znode "b": '
     assert place in site.run("verify", FILE, code=exits.STORAGE).stdout
@@ -259,7 +259,7 @@ def test_a_mistake_is_reported_by_verify_and_revert(site):
     assert site.tree() == {}
 
 
-def test_file_keeps_its_released_format_whatever_its_name(site):
+def test_export_file_writes_the_binary_format_even_to_a_json_file_name(site):
     site.make(app_a=b"1")
     assert "--readable" in site.run("export", "/app", "--file", FILE).stderr
     assert FILE.read_bytes().startswith(b"ZKSN")
@@ -287,7 +287,7 @@ def test_import_names_the_command_that_loads_an_export(site, words):
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full")
 def test_a_small_export_redirected_to_a_full_disk_keeps_its_exit_code(site, monkeypatch):
-    """The text stayed in Python's buffer, which failed again at exit and made the code 120."""
+    """If the text stayed in Python's buffer, the flush at exit would change the code to 120."""
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     script = '"$0" -m coord export --hosts "$1" --readable - >/dev/full'
 

@@ -54,8 +54,8 @@ def small_batches(monkeypatch):
         ("2026-03-01T15:29:00+01:00", Moment(0, NOW_MS - 60_000)),
     ],
 )
-def test_revisions_and_times(text, expected):
-    """Including the form that `coord history` prints."""
+def test_parse_moment_accepts_revisions_durations_and_timestamps(text, expected):
+    """The cases include the form that `coord history` prints."""
     assert parse_moment(text, NOW_MS) == expected
 
 
@@ -77,8 +77,10 @@ def test_ambiguous_targets_are_refused(text, reason):
         parse_moment(text, NOW_MS)
 
 
-def test_a_value_is_shown_confirmed_restored_and_undone(world):
-    """Without a terminal and --yes nothing is written, and values cannot control the terminal."""
+def test_revert_previews_a_value_restores_it_if_confirmed_and_can_be_undone(world):
+    """Without a terminal, nothing is written unless --yes is given. The preview escapes control
+    characters.
+    """
     good = world.make(app=b"host=a\nport=1\n")
     world.make(app=b"host=\x1b[2Jb\nport=1\n", app_new=b"")
     refused = world.run("revert", "/app", "--to", good, code=exits.REFUSED)
@@ -104,8 +106,7 @@ def test_a_value_is_shown_confirmed_restored_and_undone(world):
     assert world.tree() == bad
 
 
-def test_a_subtree_is_restored_at_one_revision(world):
-    """Values, ACLs, deletions and creations together."""
+def test_a_recursive_revert_restores_a_subtree_in_one_transaction(world):
     world.make(app_a_x=b"\xff\x00", app_b=b"b", app_c=b"c", apple=b"old")
     world.client.set_acl("/app/a/x", LOCAL)
     good, before = world.client.sync(), world.tree()
@@ -123,8 +124,7 @@ def test_a_subtree_is_restored_at_one_revision(world):
     assert world.client.get("/apple").data == b"new"
 
 
-def test_only_recursive_deletes(world):
-    """Also when PATH itself is the new znode."""
+def test_revert_does_not_delete_a_newer_znode_without_recursive(world):
     good = world.make(app=b"")
     world.make(app_new=b"")
     assert "--recursive deletes it" in world.revert("/app/new", good).stdout
@@ -132,8 +132,8 @@ def test_only_recursive_deletes(world):
 
 
 @pytest.mark.parametrize("chroot", ["", "/app"])
-def test_missing_parents_come_back_without_their_other_children(world, chroot):
-    """With their values, and the undo removes them again."""
+def test_missing_parents_are_restored_without_their_other_children(world, chroot):
+    """The parents get their old values, and the undo deletes them again."""
     good = world.make(app=b"top", app_a=b"mid", app_a_x=b"x", app_b=b"b")
     world.client.delete("/app", recursive=True)
     done = world.revert("/app/a/x".removeprefix(chroot), good, chroot=chroot)
@@ -143,7 +143,7 @@ def test_missing_parents_come_back_without_their_other_children(world, chroot):
 
 
 def test_ephemerals_locks_and_system_znodes_are_left_alone(world):
-    """So is a new parent that holds one."""
+    """A new parent of such a znode is kept too."""
     client = world.client
     world.make(app=b"")
     client.create("/app/was", mode=CreateMode.EPHEMERAL)
@@ -166,7 +166,7 @@ def test_ephemerals_locks_and_system_znodes_are_left_alone(world):
 
 
 def test_container_and_ttl_types_are_restored(world):
-    """Also where a znode of another type has taken the path."""
+    """A znode of another type at the same path is replaced."""
     client = world.client
     client.create("/app/box", mode=CreateMode.CONTAINER, make_parents=True)
     client.create("/app/box/item")
@@ -204,7 +204,7 @@ def test_a_container_that_loses_its_children_is_kept(world, request, was, is_lar
 
 
 def test_a_container_is_not_replaced_while_a_child_waits_to_expire(world):
-    """The revert failed on the remaining child, and blamed a concurrent change."""
+    """Replacing it would fail on the remaining child, and be misreported as a concurrent change."""
     world.client.create("/app", mode=CreateMode.CONTAINER)
     world.client.create("/app/ttl", mode=CreateMode.PERSISTENT_TTL, ttl_s=3_600)
     good = world.make(app=b"old")
@@ -215,7 +215,7 @@ def test_a_container_is_not_replaced_while_a_child_waits_to_expire(world):
 
 
 def test_parents_that_the_server_will_delete_are_shown(world):
-    """Containers above PATH and TTL znodes, but only if no other child stays."""
+    """The server deletes container and TTL ancestors of PATH, but only if no other child stays."""
     client = world.client
     client.create("/app", mode=CreateMode.PERSISTENT_TTL, ttl_s=3_600)
     client.create("/app/a", mode=CreateMode.CONTAINER)
@@ -233,7 +233,7 @@ def test_parents_that_the_server_will_delete_are_shown(world):
 
 @pytest.mark.parametrize("is_recreated", [False, True])
 def test_sequential_names_are_not_reused(world, is_recreated):
-    """Not even those that were handed out after the target revision."""
+    """This includes names that were issued after the target revision."""
 
     def enqueue():
         mode = CreateMode.PERSISTENT_SEQUENTIAL
@@ -297,7 +297,7 @@ def test_a_change_during_the_prompt_is_not_overwritten(world, monkeypatch, reque
 
 @pytest.mark.parametrize("action", ["delete", "replace", "replace a large value"])
 def test_the_transaction_fails_after_a_concurrent_acl_change(world, monkeypatch, action):
-    """Even if it comes after the last read."""
+    """The ACL changes after the command's last read."""
     good = world.make(app=b"")
     if action != "delete":
         data = bytes(DATA_BYTES_MAX if "large" in action else 1)
@@ -314,7 +314,7 @@ def test_the_transaction_fails_after_a_concurrent_acl_change(world, monkeypatch,
 
 
 def test_a_delete_needs_no_admin_permission(world, monkeypatch):
-    """An ACL change during the prompt still stops it."""
+    """An ACL change during the prompt still aborts the revert."""
     good = world.make(app=b"")
     world.client.create("/app/z", acl=(*OWN, Acl(READ, "world", "anyone")))
     acl = (*OWN, Acl(READ | WRITE, "world", "anyone"))
@@ -328,7 +328,7 @@ def test_a_delete_needs_no_admin_permission(world, monkeypatch):
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("lacking", [WRITE, ADMIN, CREATE, DELETE])
 def test_a_missing_permission_is_found_before_the_first_write(world, lacking):
-    """A large revert would stop halfway."""
+    """Otherwise a large revert would stop halfway."""
     acl = (*OWN, Acl(ALL & ~lacking, "world", "anyone"))
     world.make(app_a=b"1", app_b=b"1", app_c=b"1", app_z_old=b"")
     if lacking != ADMIN:
@@ -346,8 +346,8 @@ def test_a_missing_permission_is_found_before_the_first_write(world, lacking):
 
 
 @pytest.mark.usefixtures("small_batches")
-def test_a_revert_that_stops_halfway_can_be_finished(world, monkeypatch):
-    """The error gives the command. The pages also split one revision here."""
+def test_a_revert_that_stops_halfway_prints_a_command_that_finishes_it(world, monkeypatch):
+    """The deletions share one revision, so that it is split across history pages."""
     names = [f"/app/n{number}" for number in range(9)]
     good = world.make(**{name[1:]: name.encode() for name in names})
     before = world.tree()
@@ -369,7 +369,7 @@ def test_a_revert_that_stops_halfway_can_be_finished(world, monkeypatch):
 
 
 def test_the_largest_value_is_restored(world):
-    """With its path it exceeds the size of a transaction."""
+    """Together with its path, the value exceeds the size limit of a transaction."""
     good = world.make(app_a=b"a" * DATA_BYTES_MAX, app_b=b"\xff" * DATA_BYTES_MAX)
     before = world.tree()
     world.client.delete("/app/b")
@@ -378,8 +378,8 @@ def test_the_largest_value_is_restored(world):
     assert world.tree() == before
 
 
-def test_what_cannot_be_read_stops_the_revert(world):
-    """Before any write, and without revealing values or the names in a protected znode."""
+def test_an_unreadable_znode_stops_the_revert_before_any_write(world):
+    """The error must not reveal the znode's value or the names of its children."""
     world.make(app_a=b"1")
     world.client.create("/app/secret", b"hunter2", acl=OWN)
     world.client.create("/app/secret/hidden-name")
@@ -421,7 +421,7 @@ def test_a_target_outside_the_history_is_refused(world, monkeypatch):
 
 
 def test_a_recursive_delete_prints_the_command_that_undoes_it(world):
-    """Reverting to the revision before the one in `coord history` restored only an empty /app."""
+    """Reverting to the revision before the one in `coord history` would restore an empty /app."""
     world.make(app_a_x=b"1", app_b=b"2")
     before = world.tree()
     done = world.run("delete", "-r", "/app")
@@ -433,7 +433,6 @@ def test_a_recursive_delete_prints_the_command_that_undoes_it(world):
 
 
 def test_undoing_a_recursive_delete_keeps_later_writes(world):
-    """The printed command deleted a job that was queued after the mistake."""
     world.make(app_db=b"1", app_jobs_old=b"2")
     before, done = world.tree(), world.run("delete", "-r", "/app")
     world.make(app_jobs_new=b"3")
@@ -442,7 +441,9 @@ def test_undoing_a_recursive_delete_keeps_later_writes(world):
     assert world.tree() == before | later
 
 
-def test_a_target_within_a_recursive_delete_names_the_revision_before_it(world, monkeypatch):
+def test_a_revert_to_the_middle_of_a_recursive_delete_suggests_the_revision_before(
+    world, monkeypatch
+):
     """Writes elsewhere do not end the search, and another session's delete is not included."""
     monkeypatch.setattr(subtree_history, "SCANNED_MAX", 4)
     world.make(app_old=b"", app_a_x=b"1", app_b=b"2", app_c=b"3")
@@ -471,7 +472,7 @@ def test_a_refused_recursive_delete_warns_only_after_a_deletion(world, protected
 
 
 def test_a_recursive_delete_that_stops_halfway_prints_the_undo_command(world):
-    """The error itself is definite."""
+    """The error is definite, but some znodes have already been deleted."""
     world.make(app_a_x=b"", app_b=b"")
     world.client.set_acl("/app/a", (Acl(READ, "world", "anyone"),))
     assert "coord revert" in world.run("delete", "-r", "/app", code=exits.REFUSED).stderr
@@ -479,7 +480,7 @@ def test_a_recursive_delete_that_stops_halfway_prints_the_undo_command(world):
 
 
 def test_a_recursive_delete_without_a_reply_prints_the_undo_command(world, monkeypatch):
-    """The server may have applied it."""
+    """The server may have applied the delete."""
 
     async def lost(*_, **__):
         raise ConnectionLostError("connection lost")

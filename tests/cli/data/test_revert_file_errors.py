@@ -13,7 +13,7 @@ from tests.support.cluster.releases import FIRST_RELEASE
 
 
 @pytest.mark.slow
-def test_the_absolute_name_of_a_file_is_not_taken_for_a_znode():
+def test_the_error_text_does_not_mistake_an_absolute_file_name_for_a_znode():
     backup = (FIRST_RELEASE.directory / "backup.gz").absolute()
     with click.Context(click.Command("revert")), pytest.raises(NoNodeError) as caught:
         read_subtree(backup, "/absent", Progress(is_quiet=True), recursive=True)

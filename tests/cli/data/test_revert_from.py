@@ -81,7 +81,7 @@ class Site(World):
 
 @contextmanager
 def new_site():
-    """A cluster of its own."""
+    """A site with a separate cluster."""
     with Cluster(1) as cluster, sync.connect(cluster.hosts, auth=[("digest", "ann:pw")]) as client:
         yield Site(cluster.hosts, client)
 
@@ -99,7 +99,7 @@ def site(tmp_path, monkeypatch):
 @pytest.mark.slow
 @KINDS
 def test_a_subtree_is_restored_and_the_restore_is_undone(site, kind):
-    """Only a backup shows that a znode did not exist."""
+    """Only a backup shows that a znode did not exist, so restoring an export keeps newer znodes."""
     site.make(app_a=b"1", app_b_c=b"x" * 70_000, app_ro_child=b"", apple=b"1")
     site.client.set_acl("/app/b/c", OWN)
     good, file = site.tree(), site.save(kind)
@@ -134,8 +134,8 @@ def test_types_and_a_stricter_acl_are_restored(site):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["history", "backup", "export"])
-def test_only_missing_keeps_a_new_job_with_an_old_name(site, kind):
-    """And the next sequential name is free."""
+def test_only_missing_keeps_a_new_sequential_znode_that_reuses_an_old_name(site, kind):
+    """The sequence counter must also advance past the restored names."""
 
     def add(data):
         mode = CreateMode.PERSISTENT_SEQUENTIAL
@@ -157,8 +157,8 @@ def test_only_missing_keeps_a_new_job_with_an_old_name(site, kind):
     assert set(site.tree()) == {"/app", old[0], later}
 
 
-def test_undo_keeps_what_others_wrote_during_and_after_the_restore(site, monkeypatch):
-    """Also to a znode that the restore had created."""
+def test_undo_keeps_other_clients_writes_from_during_and_after_the_restore(site, monkeypatch):
+    """This includes writes to a znode that the restore created."""
     site.make(**{f"app_{number}": b"" for number in range(9)})
     file = site.save()
     site.client.delete("/app", recursive=True)
@@ -193,8 +193,7 @@ def test_undo_recreates_an_emptied_container_but_no_other_parent(site):
 
 @pytest.mark.slow
 @KINDS
-def test_a_live_lock_stays_and_a_former_holder_stays_gone(site, kind):
-    """The file was saved while other locks were held."""
+def test_a_restore_keeps_current_locks_and_does_not_recreate_former_holders(site, kind):
     site.make(app_a=b"1")
     with site.client.lock("/app/old"), site.client.lock("/app/same"):
         file = site.save(kind)
@@ -230,8 +229,8 @@ def test_a_copy_to_another_cluster_path_and_chroot(site, kind):
 
 @pytest.mark.slow
 @KINDS
-def test_damage_anywhere_changes_nothing(site, kind):
-    """Every byte of an export; both ends and a sample of a backup."""
+def test_a_corrupt_or_truncated_file_is_rejected_and_nothing_is_restored(site, kind):
+    """The test damages every byte of an export, and both ends and a sample of a backup."""
     site.make(app_a=b"1", other=b"2")
     file, damaged = site.save(kind), Path("damaged")
     data = file.read_bytes()
@@ -246,7 +245,7 @@ def test_damage_anywhere_changes_nothing(site, kind):
                 damaged.write_bytes(bad)
                 with pytest.raises(StorageError):
                     read_subtree(damaged, "/app", Progress(), recursive=True)
-                with suppress(StorageError):  # Damage must not make a directory pass it over.
+                with suppress(StorageError):  # A directory search must not skip the file.
                     seen, real = origin_of(damaged), origin_of(file)
                     assert (seen.cluster, seen.revision) == (real.cluster, real.revision)
                     assert seen.time_ms <= real.time_ms
@@ -257,8 +256,8 @@ def test_damage_anywhere_changes_nothing(site, kind):
 
 
 @pytest.mark.slow
-def test_a_directory_is_searched_by_contents(site):
-    """Whatever else it holds, and never past a damaged backup that may be the right one."""
+def test_a_backup_is_chosen_from_a_directory_by_its_contents_and_not_its_name(site):
+    """Unrelated files are ignored. A damaged backup that may be the right one is an error."""
     files, times = [], [site.mark()]
     for value in (b"0", b"1", b"2"):
         site.make(app=value)
@@ -284,8 +283,8 @@ def test_a_directory_is_searched_by_contents(site):
     assert files[1].name in site.restore("backups", "--to", times[3]).stderr
 
 
-def test_a_short_history_names_a_command_that_works(site, monkeypatch):
-    """With the options that were given."""
+def test_a_target_older_than_the_history_suggests_a_working_restore_from_backup(site, monkeypatch):
+    """The suggested command keeps the options that were given."""
     site.make(app_a=b"1")
     site.save()
     moment = site.mark()
@@ -299,7 +298,7 @@ def test_a_short_history_names_a_command_that_works(site, monkeypatch):
 
 
 def test_a_change_during_the_prompt_stops_the_first_write(site, monkeypatch):
-    """Although it concerns the last transaction."""
+    """The changed znode belongs to the last of several transactions."""
     site.make(**{f"app_{number}": b"" for number in range(9)})
     file = site.save()
     for number in range(9):
@@ -309,7 +308,7 @@ def test_a_change_during_the_prompt_stops_the_first_write(site, monkeypatch):
     assert set(site.tree()) == {"/app", "/app/8"}
 
 
-def test_the_callers_permissions_apply(site):
+def test_a_restore_and_its_listing_are_subject_to_the_callers_permissions(site):
     """A listing reveals nothing in a protected znode, wherever it starts."""
     site.make(app_secret_a=b"")
     file = site.save()
@@ -330,8 +329,8 @@ def test_the_callers_permissions_apply(site):
             asyncio.run(listing("/app", after))
 
 
-def test_contradictory_options_are_refused(site):
-    """The newest backup of a directory is no default, because it often contains the damage."""
+def test_missing_or_contradictory_options_are_usage_errors(site):
+    """A directory needs --to, because its newest backup often already contains the damage."""
     file = site.save()
     for line in (
         "",
@@ -346,7 +345,9 @@ def test_contradictory_options_are_refused(site):
 
 @pytest.mark.slow
 def test_files_are_read_on_windows_without_the_server_extra(site):
-    """In an interpreter from which what those lack has been removed."""
+    """Windows is simulated by removing the modules and functions that such an
+    installation lacks.
+    """
     site.make(app=b"1")
     without = "import os, sys; del os.pread; sys.modules.update(lmdb=None, aiohttp=None)"
     lines = [
@@ -358,8 +359,7 @@ def test_files_are_read_on_windows_without_the_server_extra(site):
     assert site.client.get("/backup").data == site.client.get("/export").data == b"1"
 
 
-def test_the_commands_of_the_manual(site):
-    """Every example that reads or writes a file."""
+def test_the_manuals_examples_that_read_or_write_a_file_work(site):
     site.make(app_db=b"host=prod", app_flags=b"on", prod=b"")
     good = site.tree()
     site.save()
@@ -380,8 +380,9 @@ def test_the_commands_of_the_manual(site):
 @pytest.mark.parametrize("flags", [(), ("--only-missing",)])
 @pytest.mark.parametrize("source", ["--from", "--to"])
 def test_containers_of_busy_locks_do_not_stop_a_restore(site, monkeypatch, source, flags):
-    """Curator's lock paths come and go with their contenders. Recreating one, or advancing its
-    counter, ended in a conflict whenever that happened during the prompt."""
+    """Curator's lock paths are created and deleted with their contenders. If the restore recreated
+    one or advanced its counter, such a change during the prompt would be a conflict.
+    """
 
     def contend(*containers):
         for path in containers:
@@ -430,7 +431,7 @@ def test_an_export_needs_no_server_extra(site):
     ids=["changed", "plain", "recompressed", "truncated"],
 )
 def test_gzip_values_are_compared_unpacked(site, current, shown):
-    """A truncated value is never called equal to the whole."""
+    """A truncated value must not be reported as equal to the complete one."""
     revision = site.make(app=gzip.compress(b"prod", mtime=0))
     site.client.set("/app", current)
     printed = site.run("revert", "/app", "--to", revision, "--dry-run").stdout
@@ -438,7 +439,7 @@ def test_gzip_values_are_compared_unpacked(site, current, shown):
 
 
 def finish_jobs(site, count):
-    """Returns the number of the last one."""
+    """Create and delete sequential znodes. Returns the last sequence number."""
     for _ in range(count):
         path = site.client.create("/app/q/n-", mode=CreateMode.PERSISTENT_SEQUENTIAL).path
         site.client.delete(path)
@@ -448,7 +449,7 @@ def finish_jobs(site, count):
 @pytest.mark.slow
 @KINDS
 @pytest.mark.parametrize("is_recreated", [False, True])
-def test_numbers_issued_after_the_file_are_not_issued_again(site, kind, is_recreated):
+def test_sequence_numbers_issued_after_the_file_was_saved_are_not_reused(site, kind, is_recreated):
     site.make(app_q=b"")
     finish_jobs(site, 2)
     file = site.save(kind)
@@ -460,8 +461,8 @@ def test_numbers_issued_after_the_file_are_not_issued_again(site, kind, is_recre
     assert finish_jobs(site, 1) == last + 1
 
 
-def test_a_counter_that_nothing_knows_is_a_warning(site):
-    """Znodes whose children never came and went are not mentioned."""
+def test_a_restore_warns_if_the_latest_sequence_counter_is_unknown(site):
+    """A znode that never had a child deleted is not mentioned."""
     site.make(app_q=b"", app_config_db=b"")
     finish_jobs(site, 2)
     file = site.save()
@@ -472,10 +473,10 @@ def test_a_counter_that_nothing_knows_is_a_warning(site):
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["history", "backup", "export"])
 @pytest.mark.parametrize("transactions", [1, 3])
-def test_the_command_printed_after_ctrl_c_finishes_the_counter(
+def test_the_command_printed_after_ctrl_c_finishes_restoring_the_sequence_counter(
     site, monkeypatch, source, transactions
 ):
-    """It said "nothing to restore". The files go to a cluster whose history knows nothing."""
+    """The files are restored to another cluster, whose history does not contain the counter."""
     site.make(app_q=b"")
     last = finish_jobs(site, 12)
     words = ("--to", site.client.sync()) if source == "history" else ("--from", site.save(source))
@@ -496,7 +497,7 @@ def test_the_command_printed_after_ctrl_c_finishes_the_counter(
         assert finish_jobs(target, 1) == last + 1
 
 
-def test_a_configuration_with_a_deleted_key_is_not_taken_for_a_queue(site):
+def test_a_deleted_non_sequential_child_causes_no_sequence_number_warning(site):
     site.make(app_db=b"", app_obsolete=b"")
     site.client.delete("/app/obsolete")
     file = site.save("export")
@@ -515,7 +516,7 @@ def test_the_history_is_searched_only_if_a_counter_can_have_been_lost(site, monk
     assert site.client.get("/copy/db").data == b"good"
 
 
-def test_a_queue_that_is_copied_back_continues_after_the_lost_numbers(site):
+def test_a_queue_that_is_copied_back_does_not_reuse_sequence_numbers(site):
     site.make(app_q=b"")
     finish_jobs(site, 2)
     site.run("cp", "/app", "/copy", "-y")

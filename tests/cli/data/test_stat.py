@@ -1,4 +1,4 @@
-"""``coord stat`` says whether the cluster will delete a znode."""
+"""``coord stat`` shows a znode's type, and whether the cluster will delete it."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_json_has_the_type(world, level, path, mode, ttl_ms):
     assert (shown["mode"], shown["ttl_ms"]) == (mode, ttl_ms)
 
 
-def test_text_says_when_the_znode_is_deleted(world):
+def test_text_shows_when_a_ttl_or_container_znode_will_be_deleted(world):
     due = output.moment(world.client.set("/app/ttl", b"renewed").mtime_ms + 7_200_000)
 
     assert f"TTL of 2.0 h\nexpires      after {due}" in world.run("stat", "/app/ttl").stdout

@@ -1,4 +1,4 @@
-"""The little language of ``coord txn``."""
+"""The syntax of the operations of ``coord txn``."""
 
 from __future__ import annotations
 
@@ -35,8 +35,7 @@ from coord.model.znode import CreateMode
         ("  delete /a 7  ", Delete("/a", 7)),
     ],
 )
-def test_line_is_read(line: str, operation: Operation) -> None:
-    """Each form of each operation becomes the request it stands for."""
+def test_each_form_of_operation_is_parsed_into_its_request(line: str, operation: Operation) -> None:
     assert txn_syntax.parse_line(line) == operation
 
 
@@ -58,8 +57,9 @@ def test_line_is_read(line: str, operation: Operation) -> None:
         ("-s", "the operation must be one of"),
     ],
 )
-def test_wrong_line_says_what_is_wrong(line: str, reason: str) -> None:
-    """A line that cannot be read is refused before anything is sent, and quoted."""
+def test_the_error_for_an_invalid_line_quotes_it_and_gives_the_reason(
+    line: str, reason: str
+) -> None:
     with pytest.raises(BadArgumentsError, match=reason) as caught:
         txn_syntax.parse_line(line)
 
@@ -67,7 +67,6 @@ def test_wrong_line_says_what_is_wrong(line: str, reason: str) -> None:
 
 
 def test_comments_and_empty_lines_are_skipped() -> None:
-    """A file of operations may be laid out and explained."""
     lines = ["# swap", "", "  set /a b", "   # done"]
 
     assert txn_syntax.parse(lines) == [Set("/a", b"b", -1)]
@@ -88,7 +87,7 @@ def test_comments_and_empty_lines_are_skipped() -> None:
     ],
 )
 def test_value_is_taken_as_written(value) -> None:
-    """JSON used to lose its quotes."""
+    """In particular, JSON must keep its quotes."""
     assert txn_syntax.parse_line(f"set /a {value} 3") == Set("/a", value.encode(), 3)
     assert txn_syntax.parse_line(f"create -s /a {value}").data == value.encode()
     assert txn_syntax.parse_line(f"compare /a value = {value}").operand == value.encode()
@@ -108,7 +107,7 @@ def test_value_is_taken_as_written(value) -> None:
         "''",
     ],
 )
-def test_released_quoting_keeps_its_meaning(written) -> None:
+def test_shell_style_quoting_is_parsed_as_in_earlier_releases(written) -> None:
     warnings = []
     operation = txn_syntax.parse_line(f'set /a/"b c" {written}', warnings.append)
 
@@ -127,7 +126,9 @@ def test_released_quoting_keeps_its_meaning(written) -> None:
         ('"{"mode":"on"}"', '{"mode":"on"}'),
     ],
 )  # fmt: skip
-def test_broken_value_is_refused_with_a_spelling_that_works(written, meant, is_argument) -> None:
+def test_a_badly_quoted_value_is_refused_with_a_suggestion_that_works(
+    written, meant, is_argument
+) -> None:
     with pytest.raises(BadArgumentsError) as caught:
         txn_syntax.parse_line(f"set /a {written} 3", is_argument=is_argument)
     advised = str(caught.value).partition(", write: ")[2]
@@ -143,7 +144,7 @@ def test_broken_value_is_refused_with_a_spelling_that_works(written, meant, is_a
         '"[INFO] "up', """'{"a":'1'}'""", """'{"a":"'b'"}'""", r'"{\"a\":"1"}"', '"a\nset "b',
     ],
 )  # fmt: skip
-def test_partly_quoted_value_keeps_its_released_bytes_with_a_warning(written) -> None:
+def test_a_partly_quoted_value_is_parsed_as_in_earlier_releases_with_a_warning(written) -> None:
     (released,), warnings = shlex.split(written), []
     operation = txn_syntax.parse_line(f"set /a {written} 0x3", warnings.append)
     said, same, literal = re.split("; [a-z ]+, write: ", warnings.pop())
@@ -159,7 +160,7 @@ def test_partly_quoted_value_keeps_its_released_bytes_with_a_warning(written) ->
     ("line", "paths"),
     [("create /o'brien it's", ["/obrien its"]), ("# a\nset /a b", []), ("# a\rset /a b", [])],
 )
-def test_swallowed_words_are_reported(line, paths) -> None:
+def test_words_absorbed_by_a_quote_or_a_comment_give_a_warning(line, paths) -> None:
     warnings = []
 
     assert [it.path for it in txn_syntax.parse([line], warnings.append)] == paths
@@ -177,7 +178,7 @@ def test_any_value_survives_quoting_by_a_program(value) -> None:
 
 @pytest.mark.slow
 @given(st.dictionaries(_AWKWARD, st.lists(_AWKWARD)), st.sampled_from([None, 2]))
-def test_any_json_object_survives(document, indent) -> None:
+def test_any_unquoted_json_object_is_parsed_unchanged(document, indent) -> None:
     value = json.dumps(document, indent=indent, ensure_ascii=False)
 
     assert txn_syntax.parse_line(f"create /a {value}").data == value.encode()

@@ -1,4 +1,4 @@
-"""The socket of a running ``coord dev``, its commands, and the settings that it hands on."""
+"""The control socket of ``coord dev``, its subcommands, and the settings of its servers."""
 
 from __future__ import annotations
 
@@ -34,8 +34,9 @@ async def _in_thread(function: Callable[[], Any]) -> Any:
     return await asyncio.to_thread(function)
 
 
-async def test_request_is_answered(tmp_path: Path) -> None:
-    """Another process is answered; the socket is its owner's alone and gone afterwards."""
+async def test_the_socket_answers_requests_is_private_and_is_removed_on_exit(
+    tmp_path: Path,
+) -> None:
     async with served(tmp_path, _stopped) as failure:
         assert not failure
         mode = (tmp_path / SOCKET).stat().st_mode
@@ -45,8 +46,9 @@ async def test_request_is_answered(tmp_path: Path) -> None:
     assert not (tmp_path / SOCKET).exists()
 
 
-async def test_long_directory_works(tmp_path: Path) -> None:
-    """A directory whose name does not fit into a socket's address serves all the same."""
+async def test_the_socket_works_in_a_directory_too_long_for_a_socket_address(
+    tmp_path: Path,
+) -> None:
     directory = tmp_path / ("d" * ADDRESS_BYTES_MAX)
     directory.mkdir()
     async with served(directory, _stopped) as failure:
@@ -56,8 +58,9 @@ async def test_long_directory_works(tmp_path: Path) -> None:
     assert not (directory / SOCKET).exists()
 
 
-async def test_two_in_one_directory_are_refused(tmp_path: Path) -> None:
-    """The second says so and leaves the first alone."""
+async def test_a_second_coord_dev_in_a_directory_is_refused_and_the_first_continues(
+    tmp_path: Path,
+) -> None:
     async with served(tmp_path, _stopped):
 
         async def second() -> None:
@@ -70,7 +73,7 @@ async def test_two_in_one_directory_are_refused(tmp_path: Path) -> None:
 
 
 async def test_stale_socket_is_replaced(tmp_path: Path) -> None:
-    """One that a killed process left does not stop the next."""
+    """A killed process leaves its socket file behind."""
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / SOCKET))
     with pytest.raises(ConfigError, match="coord dev is not running"):
@@ -79,10 +82,10 @@ async def test_stale_socket_is_replaced(tmp_path: Path) -> None:
         assert await _in_thread(lambda: ask(tmp_path, STOP, 10.0)) == [STOPPED]
 
 
-async def test_directory_that_holds_no_sockets_is_said(
+async def test_a_failure_to_create_the_socket_is_reported_but_not_fatal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Some file systems have none: the cluster runs, without control from elsewhere."""
+    """Some file systems do not support sockets. The cluster then runs without remote control."""
 
     def refuse(_path: Path) -> socket.socket:
         raise OSError(95, "Operation not supported")
@@ -96,8 +99,9 @@ async def test_directory_that_holds_no_sockets_is_said(
     "line",
     [b"", b"\n", b"{}\n", b"[]\n", b'{"nodes": ["1"]}\n', b"\xff\n", b"x" * (LINE_BYTES_MAX + 9)],
 )
-async def test_what_is_no_request_is_answered(tmp_path: Path, line: bytes) -> None:
-    """Anything else gets an error, and the next request is served."""
+async def test_an_invalid_request_gets_an_error_and_the_next_request_is_served(
+    tmp_path: Path, line: bytes
+) -> None:
     async with served(tmp_path, _stopped):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
         writer.write(line)
@@ -107,8 +111,9 @@ async def test_what_is_no_request_is_answered(tmp_path: Path, line: bytes) -> No
         assert await _in_thread(lambda: ask(tmp_path, STOP, 10.0)) == [STOPPED]
 
 
-async def test_refusal_silence_and_death_are_told_apart(tmp_path: Path) -> None:
-    """What it refuses is said in its words; silence and its end have errors of their own."""
+async def test_an_error_reply_a_timeout_and_a_disconnect_raise_different_errors(
+    tmp_path: Path,
+) -> None:
     never = asyncio.Event()
 
     async def refuse(_: dict[str, Any]) -> dict[str, Any]:
@@ -144,8 +149,9 @@ def _prepared(directory: Path) -> Path:
     return directory
 
 
-def test_stop_without_a_cluster(tmp_path: Path) -> None:
-    """No directory of a cluster, or nothing running in it: said, with what to do."""
+def test_stop_and_start_report_a_missing_directory_or_a_cluster_that_is_not_running(
+    tmp_path: Path,
+) -> None:
     nothing = _run("stop", "1", "--dir", str(tmp_path / "none"))
     assert nothing.exit_code == exits.CONFIG
     assert "is not a coord dev directory" in nothing.stderr
@@ -166,8 +172,9 @@ def test_stop_without_a_cluster(tmp_path: Path) -> None:
         (["restart", "1"], "No such command"),
     ],
 )
-def test_wrong_usage_is_said(tmp_path: Path, argv: list[str], complaint: str) -> None:
-    """Nothing is asked of anybody when the line is wrong."""
+def test_invalid_arguments_are_usage_errors(
+    tmp_path: Path, argv: list[str], complaint: str
+) -> None:
     result = _run("--dir", str(_prepared(tmp_path)), *argv)
 
     assert result.exit_code == exits.USAGE
@@ -185,10 +192,9 @@ def test_wrong_usage_is_said(tmp_path: Path, argv: list[str], complaint: str) ->
         (["cluster.initial=1=127.0.0.1:1"], ["managed by coord dev"]),
     ],
 )
-def test_bad_settings_are_said_before_anything_starts(
+def test_invalid_settings_are_reported_before_the_directory_is_created(
     tmp_path: Path, settings: list[str], complaints: list[str]
 ) -> None:
-    """Unknown keys and bad values, all of a kind at once; no directory is made."""
     directory = tmp_path / "cluster"
     given = [part for setting in settings for part in ("--set", setting)]
     result = _run("--dir", str(directory), *given)
@@ -199,8 +205,7 @@ def test_bad_settings_are_said_before_anything_starts(
     assert not directory.exists()
 
 
-def test_settings_reach_every_node(tmp_path: Path) -> None:
-    """Each node's command line ends with them."""
+def test_settings_are_appended_to_every_nodes_command_line(tmp_path: Path) -> None:
     layout = Layout.of(tmp_path, 4000, 3, ("log.level=debug", "raft.heartbeat_ms=50"))
 
     for node in layout.nodes:
@@ -210,7 +215,7 @@ def test_settings_reach_every_node(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("given", ["", "/run/dev.sock"])
 def test_the_servers_do_not_inherit_a_local_socket(tmp_path, monkeypatch, given):
-    """An operator's shell names the real server's socket, which each of them tried to take."""
+    """An operator's COORD_LOCAL_SOCKET names the real server's socket, which they must not bind."""
     monkeypatch.setenv("COORD_LOCAL_SOCKET", "/run/coord/coord.sock")
     layout = Layout.of(tmp_path, 4000, 1, (f"local.socket={given}",) if given else ())
     arguments = layout.command_of(layout.nodes[0])[4:]

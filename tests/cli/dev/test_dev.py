@@ -1,4 +1,4 @@
-"""``coord dev`` and the commands against it: real nodes, real signals, nothing faked."""
+"""``coord dev`` and other commands against its cluster, with real processes and signals."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Dev:
         return run_coord(*argv, environment={"COORD_HOSTS": self.hosts})
 
     def run_process(self, *argv: str) -> subprocess.CompletedProcess[str]:
-        """Run a command in a process of its own, and so no sooner than a script could."""
+        """Run a command in a subprocess, which takes as long to start as it would in a script."""
         return subprocess.run(
             [*COORD, *argv],
             capture_output=True,
@@ -91,7 +91,7 @@ class Dev:
         return subprocess.Popen([*COORD, *argv], env={**ENVIRONMENT, "COORD_HOSTS": self.hosts})
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Signal it and wait for its end."""
+        """Send the signal and wait for the process to exit."""
         self.process.send_signal(number)
         assert self.process.stdout is not None
         self.process.stdout.read()
@@ -110,7 +110,7 @@ def _dev(directory: Path, port: int, *options: str, wrapper: tuple[str, ...] = (
 
 
 def _wait_gone(pid: int) -> None:
-    """Until the process, not a child of ours, has ended."""
+    """Wait until a process that is not our child has exited."""
     try:
         watched = pidfd_open(pid)
     except ProcessLookupError:
@@ -119,8 +119,7 @@ def _wait_gone(pid: int) -> None:
     os.close(watched)
 
 
-def test_every_node_tells_its_health_and_metrics(tmp_path: Path) -> None:
-    """At the address that is printed."""
+def test_every_node_serves_readyz_and_metrics_at_its_printed_address(tmp_path: Path) -> None:
     with _dev(tmp_path, dev_port(3)) as dev:
         for address in dev.http.values():
             while not _is_ready(address):
@@ -130,7 +129,7 @@ def test_every_node_tells_its_health_and_metrics(tmp_path: Path) -> None:
 
 
 def _is_ready(address: str) -> bool:
-    """A busy machine may delay what makes a node ready; it always says what is missing."""
+    """Query /readyz. A busy machine may delay readiness, but a failed check must be listed."""
     try:
         with urlopen(f"http://{address}/readyz") as answer:
             assert json.load(answer)["ready"]
@@ -144,8 +143,9 @@ def _is_ready(address: str) -> bool:
     return False
 
 
-def test_killed_node_comes_back_and_the_data_stays(tmp_path: Path) -> None:
-    """A killed node is restarted; all ends with SIGTERM; the next run finds what was written."""
+def test_a_killed_node_is_restarted_and_data_survives_a_restart_of_coord_dev(
+    tmp_path: Path,
+) -> None:
     port = dev_port(3)
     with _dev(tmp_path, port) as dev:
         assert dev.run("set", "--create", "/kept", "value").returncode == 0
@@ -164,10 +164,8 @@ def test_killed_node_comes_back_and_the_data_stays(tmp_path: Path) -> None:
         assert found.stdout == "value", found.stderr
 
 
-def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
-    """Started by a shell as a background job, SIGINT is inherited as ignored; it stops all the
-    same, within its promise.
-    """
+def test_sigint_stops_the_cluster_even_if_it_was_inherited_as_ignored(tmp_path: Path) -> None:
+    """A shell starts its background jobs with SIGINT ignored."""
     with _dev(tmp_path, dev_port(3), wrapper=IGNORING_SIGINT) as dev:
         pids = list(dev.pids.values())
 
@@ -175,8 +173,7 @@ def test_interrupt_works_where_it_was_ignored(tmp_path: Path) -> None:
     assert not any(map(is_running, pids))
 
 
-def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
-    """A supervisor killed by SIGKILL leaves no process and no stale lock: it starts again."""
+def test_sigkill_of_coord_dev_leaves_no_process_and_no_stale_lock(tmp_path: Path) -> None:
     port = dev_port(3)
     with _dev(tmp_path, port) as dev:
         pids = list(dev.pids.values())
@@ -188,8 +185,9 @@ def test_nodes_die_with_a_killed_dev(tmp_path: Path) -> None:
         assert dev.run("ls").returncode == 0
 
 
-def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
-    """With two of three nodes dead: who is missing, what is needed, exit 69; stale reads work."""
+def test_without_a_quorum_writes_fail_stale_reads_work_and_status_gives_the_cause(
+    tmp_path: Path,
+) -> None:
     with _dev(tmp_path, dev_port(3), "--no-restart") as dev:
         dev.run("create", "/a", "old")
         dev.run("sync", "--hosts", dev.hosts.split(",")[1])
@@ -197,7 +195,7 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
             os.kill(dev.pids[node], signal.SIGKILL)
             assert dev.event()["event"] == "exit"
         status = dev.run("status", "--json")
-        while json.loads(status.stdout)["serving"]:  # Until the survivor misses its leader.
+        while json.loads(status.stdout)["serving"]:  # Until the survivor has no leader.
             status = dev.run("status", "--json")
         told = dev.run("status")
         written = dev.run("set", "/a", "new", "--timeout", "0.5")
@@ -210,8 +208,7 @@ def test_minority_says_what_is_wrong(tmp_path: Path) -> None:
     assert written.returncode == exits.UNAVAILABLE, written.stderr
 
 
-def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
-    """The three lines that `coord dev` ends with, each pasted into a shell of its own."""
+def test_the_three_example_commands_that_coord_dev_prints_work(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [*COORD, "dev", "--dir", str(tmp_path), "--port", str(dev_port(3))],
         stdout=subprocess.PIPE,
@@ -243,7 +240,6 @@ def test_lines_to_paste_work_as_printed(tmp_path: Path) -> None:
 
 
 def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
-    """One session through the commands, as a person would use them."""
     with _dev(tmp_path, dev_port(3)) as dev:
         created = dev.run("create", "-p", "-s", "/jobs/job-", "one")
         assert created.stdout == "/jobs/job-0000000000\n", created.stderr
@@ -287,8 +283,7 @@ def test_every_command_against_a_real_cluster(tmp_path: Path) -> None:
 
 
 def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> None:
-    """`coord dev stop 3` ends one node in good order while the rest serves; `start` brings it
-    back; settings reach the nodes; when nothing runs any more, the commands say so."""
+    """The other nodes keep serving, and the restarted node keeps its --set options."""
     directory = str(tmp_path)
     with _dev(tmp_path, dev_port(3), "--set", "sessions.timeout_ms_min=2s") as dev:
         stopped = dev.run("dev", "stop", "3", "--dir", directory)
@@ -313,8 +308,9 @@ def test_one_node_is_stopped_and_started_from_another_shell(tmp_path: Path) -> N
     assert "coord dev is not running in" in gone.stderr
 
 
-def test_acls_of_a_real_cluster(tmp_path: Path) -> None:
-    """What an ACL keeps from strangers its user can do, who proves himself by file or variable."""
+def test_an_acl_denies_anonymous_clients_and_allows_the_user_of_an_auth_file(
+    tmp_path: Path,
+) -> None:
     auth = tmp_path / "alice"
     auth.write_text("digest:alice:secret\n")
     alice = ("--auth-file", str(auth))
@@ -335,7 +331,6 @@ def test_acls_of_a_real_cluster(tmp_path: Path) -> None:
 
 
 def test_program_of_the_readme_elects_a_leader(tmp_path: Path) -> None:
-    """The ten lines in README.md work as printed, but for the ports."""
     text = (Path(__file__).parents[3] / "README.md").read_text(encoding="utf-8")
     program = text.partition("```python\n")[2].partition("```")[0]
     with _dev(tmp_path, dev_port(3)) as dev:
@@ -353,10 +348,8 @@ def test_program_of_the_readme_elects_a_leader(tmp_path: Path) -> None:
     assert line.startswith("leading, token ")
 
 
-def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
-    """`coord elect` keeps its leadership while the node that leads the cluster is killed, and its
-    command can still write under its token.
-    """
+def test_coord_elect_keeps_its_leadership_when_the_raft_leader_is_killed(tmp_path: Path) -> None:
+    """Its command can still write with its fencing token."""
     with _dev(tmp_path, dev_port(3)) as dev:
         leader = json.loads(dev.run("status", "--json").stdout)["leader"]
         coord = " ".join(COORD)
@@ -383,8 +376,9 @@ def test_leadership_outlives_the_raft_leader(tmp_path: Path) -> None:
         assert dev.run("get", "/state").stdout == "after"
 
 
-def test_tls_needs_no_preparation(tmp_path: Path) -> None:
-    """The certificates are made, and a command without them is told what is missing."""
+def test_dev_tls_creates_certificates_and_a_client_without_them_gets_an_error(
+    tmp_path: Path,
+) -> None:
     dev = Dev(tmp_path, dev_port(3), "--nodes", "1", "--tls")
     try:
         served = dev.run("status", "--tls-dir", str(tmp_path / "certs" / "client"))

@@ -1,4 +1,4 @@
-"""The supervisor of a local cluster, over stand-ins for nodes: real processes, real signals."""
+"""The supervisor of a local cluster, with stub nodes that are real processes."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def _supervised(
 
 
 def pid_of(running: Running) -> int | None:
-    """Its process at this moment (a call, so that type checkers expect it to change)."""
+    """The current PID. It is a function so that type checkers expect the value to change."""
     return running.pid
 
 
@@ -84,8 +84,7 @@ async def test_killed_node_is_restarted_and_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_without_restart_it_ends_with_its_last_node(tmp_path: Path) -> None:
-    """With --no-restart a dead node stays dead; when all are, there is nothing to supervise."""
+async def test_with_no_restart_killed_nodes_are_reported_and_not_restarted(tmp_path: Path) -> None:
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events, restart=False) as supervisor:
         for one in supervisor.running:
@@ -99,7 +98,7 @@ async def test_without_restart_it_ends_with_its_last_node(tmp_path: Path) -> Non
 @pytest.mark.slow
 @pytest.mark.parametrize("behaviour", ["plain", "stubborn"])
 async def test_stop_leaves_no_process(tmp_path: Path, behaviour: str) -> None:
-    """Every node ends with the supervisor, also one that ignores SIGTERM; it is no exit event."""
+    """A node that ignores SIGTERM is killed too. No exit event is reported."""
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events, behaviour) as supervisor:
         pids = [one.pid for one in supervisor.running if one.pid is not None]
@@ -110,8 +109,9 @@ async def test_stop_leaves_no_process(tmp_path: Path, behaviour: str) -> None:
 
 
 @pytest.mark.slow
-async def test_stop_reaches_a_frozen_node(tmp_path: Path) -> None:
-    """A node stopped by SIGSTOP is continued, so that it can end."""
+async def test_stop_resumes_a_node_paused_by_sigstop_so_that_sigterm_ends_it(
+    tmp_path: Path,
+) -> None:
     async with _supervised(tmp_path, []) as supervisor:
         pid = supervisor.running[0].pid
         assert pid is not None
@@ -121,9 +121,10 @@ async def test_stop_reaches_a_frozen_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_node_stopped_on_purpose_stays_stopped(tmp_path: Path) -> None:
-    """It gets SIGTERM, is not restarted by itself, and runs again when it is asked for; repeating
-    either changes nothing."""
+async def test_a_node_stopped_on_request_is_not_restarted_until_it_is_started(
+    tmp_path: Path,
+) -> None:
+    """Repeating the stop or the start changes nothing."""
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events) as supervisor:
         first, second = supervisor.running
@@ -149,8 +150,10 @@ async def test_node_stopped_on_purpose_stays_stopped(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_usable", [True, False])
-async def test_a_stopped_node_may_lose_its_directory(tmp_path: Path, is_usable: bool) -> None:
-    """It is started with an empty one; if that cannot be made, the others run on all the same."""
+async def test_a_stopped_node_can_be_started_after_its_directory_is_deleted(
+    tmp_path: Path, is_usable: bool
+) -> None:
+    """If the directory cannot be recreated, the other nodes keep running."""
     async with _supervised(tmp_path, []) as supervisor:
         first, second = supervisor.running
         other = first.pid
@@ -166,9 +169,7 @@ async def test_a_stopped_node_may_lose_its_directory(tmp_path: Path, is_usable: 
 
 
 @pytest.mark.slow
-async def test_all_nodes_may_be_stopped(tmp_path: Path) -> None:
-    """A cluster without a running node is still there to be started, also without restarts, also
-    if they ignore SIGTERM."""
+async def test_a_node_can_be_started_after_all_nodes_were_stopped(tmp_path: Path) -> None:
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events, "stubborn", restart=False) as supervisor:
         await supervisor.stop_nodes([1, 2])
@@ -180,8 +181,7 @@ async def test_all_nodes_may_be_stopped(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_node_that_ended_by_itself_can_be_started(tmp_path: Path) -> None:
-    """Without restarts, a killed node waits for its start."""
+async def test_with_no_restart_a_killed_node_can_be_started_on_request(tmp_path: Path) -> None:
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events, restart=False) as supervisor:
         victim = supervisor.running[0]
@@ -195,8 +195,7 @@ async def test_node_that_ended_by_itself_can_be_started(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_stop_ends_the_wait_for_a_restart(tmp_path: Path) -> None:
-    """A node that just died and would be restarted is not, once it was asked to stop."""
+async def test_stopping_a_node_cancels_its_pending_restart(tmp_path: Path) -> None:
     events: list[dict[str, Any]] = []
     async with _supervised(tmp_path, events, restart_after_s=3_600.0) as supervisor:
         victim = supervisor.running[0]
@@ -209,8 +208,9 @@ async def test_stop_ends_the_wait_for_a_restart(tmp_path: Path) -> None:
     assert [event["event"] for event in events] == ["exit", "start"]
 
 
-async def test_node_that_cannot_start_is_explained(tmp_path: Path) -> None:
-    """A node that ends before the cluster is ready: its code and the end of its log."""
+async def test_a_node_that_exits_at_startup_is_reported_with_its_exit_code_and_log(
+    tmp_path: Path,
+) -> None:
     layout = Layout.of(tmp_path, dev_port(1), 1)
     layout.prepare()
     program = "import sys; print('unknown key: colour'); sys.exit(78)"
@@ -232,7 +232,7 @@ async def test_node_that_cannot_start_is_explained(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs prctl and /proc")
 async def test_nodes_die_with_a_killed_supervisor(tmp_path: Path) -> None:
-    """Kill -9 of the supervisor takes its nodes along, even those that ignore everything else."""
+    """This includes nodes that ignore SIGTERM."""
     port = dev_port(2)
     program = f"""
 import asyncio, sys
@@ -264,8 +264,8 @@ asyncio.run(main())
     await until(lambda: not any(map(is_running, pids)))
 
 
-def test_another_shape_needs_another_directory(tmp_path: Path) -> None:
-    """Ports and members are part of the data: running it differently is refused, with both."""
+def test_a_directory_cannot_be_reused_with_a_different_number_of_servers(tmp_path: Path) -> None:
+    """The ports and members are stored in the data."""
     Layout.of(tmp_path, 7_000, 3).prepare()
     Layout.of(tmp_path, 7_000, 3).prepare()
 
@@ -273,8 +273,7 @@ def test_another_shape_needs_another_directory(tmp_path: Path) -> None:
         Layout.of(tmp_path, 7_000, 5).prepare()
 
 
-def test_taken_port_is_named(tmp_path: Path) -> None:
-    """Before anything starts, a port that is in use is named."""
+def test_check_ports_names_a_port_that_is_in_use(tmp_path: Path) -> None:
     layout = Layout.of(tmp_path, dev_port(1), 1)
     with socket.socket() as other:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -285,8 +284,7 @@ def test_taken_port_is_named(tmp_path: Path) -> None:
     layout.check_ports()
 
 
-def test_ports_are_laid_out_by_kind() -> None:
-    """Node k serves clients on port+k−1, peers 100 above that."""
+def test_client_ports_are_consecutive_and_peer_ports_are_100_higher() -> None:
     layout = Layout.of(Path("x"), 2181, 3)
 
     assert layout.hosts == "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183"
@@ -294,7 +292,7 @@ def test_ports_are_laid_out_by_kind() -> None:
 
 
 def test_observers_can_be_added_to_a_directory(tmp_path):
-    """They follow the voters, are not initial members, and cannot be left out later."""
+    """They are numbered after the voters, are not initial members, and cannot be omitted later."""
     Layout.of(tmp_path, 7_000, 1).prepare()
     layout = Layout.of(tmp_path, 7_000, 1, observers=2)
     layout.prepare()

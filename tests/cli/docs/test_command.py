@@ -45,13 +45,13 @@ def test_every_page_that_a_message_an_alert_or_a_unit_names_can_be_read():
 
 
 @pytest.mark.slow
-def test_every_name_that_the_manual_gives_to_the_command_exists():
+def test_every_coord_docs_command_in_the_manual_works():
     for name in mentions(r"coord docs ([a-z][\w./-]*)", "README.md", "docs/**/*.md", "deploy/*/*"):
         assert shown(name)
 
 
 @pytest.mark.slow
-def test_each_listed_name_gives_its_own_file():
+def test_each_listed_name_resolves_to_its_listed_path():
     for entry in map(json.loads, shown("--json").splitlines()):
         assert json.loads(shown(entry["name"], "--json"))["path"] == entry["path"]
     assert re.search(r"(?m)^tls +docs/operations +TLS$", shown())
@@ -72,7 +72,7 @@ def test_each_listed_name_gives_its_own_file():
         ("alerts.yml", "deploy/prometheus/alerts.yml"),
     ],
 )
-def test_names(name, path):
+def test_a_page_is_found_by_short_name_path_or_link(name, path):
     assert shown(name) == (ROOT / path).read_text("utf-8")
 
 
@@ -86,7 +86,7 @@ def test_names(name, path):
         (["docs/operations/tls.md"], "coord docs docs/operations/tls.md"),
     ],
 )
-def test_a_mistake_gets_advice(words, advice):
+def test_an_unknown_page_or_command_is_a_usage_error_with_a_suggestion(words, advice):
     done = run_coord(*words)
     assert (done.returncode, done.stdout) == (2, "")
     assert advice in done.stderr
@@ -101,7 +101,7 @@ def test_a_mistake_gets_advice(words, advice):
         ("checkout/build/compiled", "checkout"),
     ],
 )
-def test_an_installation_that_lost_its_files_does_not_use_another_ones(packages, home, tmp_path):
+def test_missing_docs_are_not_taken_from_another_installation(packages, home, tmp_path):
     for place in (home, "share/coord", "."):
         shutil.copytree(ROOT / "deploy/systemd", tmp_path / place / "deploy/systemd")
     copy = shutil.copytree(ROOT / "coord/cli/docs", tmp_path / packages / "coord/cli/docs")
@@ -112,8 +112,8 @@ def test_an_installation_that_lost_its_files_does_not_use_another_ones(packages,
     assert find() is None
 
 
-def test_no_file_hides_another():
-    """The reference of the security commands left SECURITY.md without a name."""
+def test_every_file_has_a_unique_name_in_the_catalog():
+    """For example, SECURITY.md could collide with the reference of the security commands."""
     names = catalog.names(ROOT)
     for path in catalog.paths(ROOT):
         assert names[catalog.normalized(path)] == path
@@ -126,7 +126,7 @@ def test_every_link_in_the_guides_can_be_followed():
     assert not set(map(catalog.normalized, targets)) - set(catalog.names(ROOT))
 
 
-def test_a_link_shows_a_name_that_fits_no_other_page(monkeypatch):
+def test_a_relative_link_is_rendered_with_an_unambiguous_page_name(monkeypatch):
     monkeypatch.setenv("COLUMNS", "100")
     text = render("[a](testing.md#x) [b](#y) [c](http://h/)", "docs/internals/raft.md")
     assert click.unstyle(text) == "a (docs/internals/testing.md#x) b (#y) c (http://h/)"

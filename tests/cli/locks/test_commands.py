@@ -31,9 +31,9 @@ Meanwhile = Callable[[MemoryCluster, Client], None]
 
 
 class Service:
-    """A server in memory that one command after another connects to.
+    """An in-memory server to which successive commands connect.
 
-    ``meanwhile`` happens once the command under test has written ``signal_file``.
+    ``meanwhile`` is called once the file ``started`` exists.
     """
 
     def __init__(self, directory: Path, feature_level: int) -> None:
@@ -67,7 +67,7 @@ class Service:
 
 @pytest.fixture
 def feature_level() -> int:
-    """The cluster's. ``on_both_lock_paths`` overrides it."""
+    """The cluster's feature level. ``on_both_lock_paths`` overrides it."""
     return FEATURE_LEVEL
 
 
@@ -82,7 +82,7 @@ def _python(program: str) -> list[str]:
 
 
 def _waiting_program(service: Service, *, stubborn: bool = False) -> list[str]:
-    """A command that says that it runs, then waits to be ended."""
+    """A command that creates the file ``service.started``, then waits for a signal."""
     ignore = "signal.signal(signal.SIGTERM, signal.SIG_IGN);" if stubborn else ""
     return _python(
         f"import pathlib, signal; {ignore} pathlib.Path({str(service.started)!r}).touch();"
@@ -92,8 +92,9 @@ def _waiting_program(service: Service, *, stubborn: bool = False) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("verb", "role"), [("elect", "leader"), ("lock", "holder")])
-def test_command_knows_its_hold(service: Service, tmp_path: Path, verb: str, role: str) -> None:
-    """The command finds token, role, path and the record for a guard in its environment."""
+def test_the_command_gets_token_role_path_and_guard_in_its_environment(
+    service: Service, tmp_path: Path, verb: str, role: str
+) -> None:
     told = tmp_path / "told"
     program = (
         "import json, os; json.dump({k: v for k, v in os.environ.items() if 'COORD_' in k},"
@@ -116,14 +117,14 @@ def test_command_knows_its_hold(service: Service, tmp_path: Path, verb: str, rol
 
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["elect", "lock"])
-def test_exit_code_is_the_commands(service: Service, verb: str) -> None:
-    """What the command returns is what a script sees."""
+def test_the_commands_exit_code_is_passed_through(service: Service, verb: str) -> None:
     assert service.run(verb, "/job", *_python("raise SystemExit(7)")).exit_code == 7
 
 
 @pytest.mark.slow
-def test_hold_is_released_at_the_end(service: Service) -> None:
-    """The next one holds at once, under a greater token."""
+def test_the_lock_is_released_on_exit_and_the_next_holder_gets_a_higher_token(
+    service: Service,
+) -> None:
     tokens = [
         json.loads(service.run("lock", "--json", "/job", *_python("")).stdout)["token"]
         for _ in range(2)
@@ -134,8 +135,9 @@ def test_hold_is_released_at_the_end(service: Service) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stubborn", [False, True], ids=["obedient", "stubborn"])
-def test_lost_hold_ends_the_command(service: Service, stubborn: bool, caplog) -> None:
-    """When the session has expired the command is killed, whatever it thinks of signals."""
+def test_session_expiry_kills_the_command_even_if_it_ignores_sigterm(
+    service: Service, stubborn: bool, caplog
+) -> None:
     service.meanwhile = lambda cluster, client: cluster.expire(client.session_id)
     result = service.run("lock", "/job", *_waiting_program(service, stubborn=stubborn))
 
@@ -144,8 +146,7 @@ def test_lost_hold_ends_the_command(service: Service, stubborn: bool, caplog) ->
     assert "lost the lock" not in caplog.text
 
 
-def test_signal_reaches_the_command(service: Service) -> None:
-    """SIGTERM to `coord lock` ends the command first; its end decides the exit code."""
+def test_sigterm_is_forwarded_to_the_command(service: Service) -> None:
     service.meanwhile = lambda _cluster, _client: os.kill(os.getpid(), signal.SIGTERM)
     result = service.run("lock", "/job", *_waiting_program(service))
 
@@ -176,8 +177,9 @@ def test_next_client_waits_until_the_command_is_dead(service, monkeypatch) -> No
     assert order[0] == "kill"
 
 
-def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
-    """A hangup that was ignored when `coord lock` began ends neither it nor its command."""
+def test_an_ignored_sighup_stays_ignored_in_coord_lock_and_its_command(
+    service: Service, tmp_path: Path
+) -> None:
     told = tmp_path / "told"
     seen: list[object] = []
 
@@ -202,8 +204,9 @@ def test_nohup_is_for_the_command_too(service: Service, tmp_path: Path) -> None:
 
 
 @on_both_lock_paths
-def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> None:
-    """Interrupted before it holds: the command never runs, and it leaves the queue."""
+def test_sigint_while_waiting_for_the_lock_exits_without_running_the_command(
+    service: Service, tmp_path: Path
+) -> None:
     service.holder_first = "/job"
     service.started.touch()
     service.meanwhile = lambda _cluster, _client: os.kill(os.getpid(), signal.SIGINT)
@@ -216,8 +219,9 @@ def test_signal_while_waiting_in_the_queue(service: Service, tmp_path: Path) -> 
 
 @on_both_lock_paths
 @pytest.mark.parametrize("wait_s", ["0", "0.05"])
-def test_not_obtained_in_time(service: Service, tmp_path: Path, wait_s: str) -> None:
-    """--wait bounds the waiting; the command never runs."""
+def test_the_command_does_not_run_if_the_wait_option_times_out(
+    service: Service, tmp_path: Path, wait_s: str
+) -> None:
     service.holder_first = "/job"
     ran = tmp_path / "ran"
     result = service.run("lock", "--wait", wait_s, "/job", "--", "touch", str(ran))
@@ -227,16 +231,17 @@ def test_not_obtained_in_time(service: Service, tmp_path: Path, wait_s: str) -> 
     assert not ran.exists()
 
 
-def test_a_free_lock_is_obtained_without_waiting(service: Service) -> None:
-    """--wait 0 gives up if others hold it, not before anybody was asked."""
+def test_wait_0_obtains_a_free_lock(service: Service) -> None:
+    """A zero timeout must not expire before the first attempt."""
     result = service.run("lock", "--wait", "0", "/job", *_python("raise SystemExit(7)"))
 
     assert result.exit_code == 7, result.output
 
 
 @pytest.mark.slow
-def test_again_waits_for_the_next_turn(service: Service, tmp_path: Path) -> None:
-    """With --again a lost hold is followed by another, under a greater token."""
+def test_the_again_option_reruns_the_command_with_a_higher_token_after_expiry(
+    service: Service, tmp_path: Path
+) -> None:
     tokens = tmp_path / "tokens"
     service.meanwhile = lambda cluster, client: cluster.expire(client.session_id)
     program = (
@@ -253,8 +258,9 @@ def test_again_waits_for_the_next_turn(service: Service, tmp_path: Path) -> None
     assert first < second
 
 
-def test_again_ends_when_told_to(service: Service, tmp_path: Path) -> None:
-    """A command that was asked to end is not started anew if the hold is lost meanwhile."""
+def test_the_again_option_does_not_rerun_the_command_after_sigterm(
+    service: Service, tmp_path: Path
+) -> None:
     runs = tmp_path / "runs"
 
     def stop_and_lose(cluster: MemoryCluster, client: Client) -> None:
@@ -275,8 +281,8 @@ def test_again_ends_when_told_to(service: Service, tmp_path: Path) -> None:
     assert runs.read_text(encoding="ascii") == "\n"
 
 
-def test_again_leaves_the_commands_own_75_alone(service: Service) -> None:
-    """A code of sysexits.h that other programs use too: nothing was lost."""
+def test_the_again_option_does_not_rerun_a_command_that_exits_with_75(service: Service) -> None:
+    """Exit code 75 reports a lost lock, but other programs use this sysexits.h code too."""
     program = (
         f"import pathlib; started = pathlib.Path({str(service.started)!r});"
         "first = not started.exists(); started.touch(); raise SystemExit(75 * first)"
@@ -287,10 +293,9 @@ def test_again_leaves_the_commands_own_75_alone(service: Service) -> None:
     assert "lost" not in result.stderr
 
 
-def test_an_ephemeral_node_that_is_gone_is_not_held(
+def test_create_ephemeral_exits_when_its_session_expires(
     service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`coord create -e` ends with the session that owns its node."""
     interrupted = waiting.interrupted
 
     async def say_that_it_is_held() -> int:
@@ -309,16 +314,20 @@ def test_an_ephemeral_node_that_is_gone_is_not_held(
 @pytest.mark.parametrize(
     ("command", "code"), [("/no/such/command", exits.NOT_FOUND), ("/", exits.NOT_EXECUTABLE)]
 )
-def test_command_that_cannot_start(service: Service, command: str, code: int) -> None:
-    """As in a shell: 127 where there is none, 126 where it cannot be executed."""
+def test_a_missing_or_non_executable_command_exits_with_127_or_126(
+    service: Service, command: str, code: int
+) -> None:
+    """A shell uses the same codes."""
     result = service.run("lock", "/job", "--", command)
 
     assert result.exit_code == code
     assert command in result.stderr
 
 
-def test_grace_leaves_time_between_heartbeats(service: Service) -> None:
-    """A grace that is longer than what a hold always has left would end healthy commands."""
+def test_a_grace_period_above_the_limit_is_a_usage_error(service: Service) -> None:
+    """If it exceeded the lease that remains between heartbeats, healthy commands would be
+    stopped.
+    """
     result = service.run("lock", "--grace", "7", "/job", *_python(""))
 
     assert result.exit_code == exits.USAGE
@@ -327,13 +336,12 @@ def test_grace_leaves_time_between_heartbeats(service: Service) -> None:
 
 
 def test_command_is_required(service: Service) -> None:
-    """Without a command there is nothing to hold for."""
     assert service.run("elect", "/job").exit_code == exits.USAGE
 
 
 @pytest.mark.integration
 def test_sigterm_ends_elect_during_an_outage(coord_cluster):
-    """The release cannot be sent, and is not awaited for the hour that --timeout allows."""
+    """The release cannot be sent, and elect must not wait for the hour that --timeout allows."""
     options = ["--again", "--timeout", "3600", "--hosts", coord_cluster.hosts]
     job = ["sh", "-c", "echo leading; exec sleep 3600"]
     command = [sys.executable, "-m", "coord", "elect", *options, "/leader", "--", *job]

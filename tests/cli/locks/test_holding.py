@@ -20,11 +20,11 @@ def test_sigterm_then_sigkill_before_the_lease_expires():
 
 
 def test_expired_lease_has_no_grace_period():
-    """For example after the machine was suspended."""
+    """This can happen after the machine was suspended."""
     assert Lease(expiry=10, grace_s=3).due(15) == signal.SIGKILL
 
 
-def test_renewal_counts_only_before_sigterm():
+def test_a_renewal_extends_the_lease_only_before_sigterm_is_sent():
     """A job that was asked to exit must exit."""
     lease = Lease(expiry=10, grace_s=3)
     lease.expiry = 20
@@ -34,7 +34,7 @@ def test_renewal_counts_only_before_sigterm():
     assert lease.due(20) == signal.SIGKILL
 
 
-def test_loss_cuts_the_grace_period_short():
+def test_losing_the_lock_cuts_the_grace_period_short():
     """Another client may already hold the lock."""
     lease = Lease(expiry=10, grace_s=3)
     assert lease.due(1, must_end=True) == signal.SIGTERM
@@ -66,7 +66,7 @@ class FakeCommand:
 
 @pytest.mark.parametrize(("ended", "code"), [(0, 0), (75, 75), (-signal.SIGSEGV, 139)])
 async def test_exit_code_passes_through(ended, code):
-    """A signal is reported as a shell would."""
+    """Death by signal n is reported as 128 + n, as in a shell."""
     command = FakeCommand()
     command.ended.set_result(ended)
 
@@ -75,7 +75,6 @@ async def test_exit_code_passes_through(ended, code):
 
 
 async def test_lease_is_renewed_and_signals_are_forwarded():
-    """Renewals need no event."""
     command = FakeCommand()
     for _ in range(2):
         await command.renewals.acquire()
@@ -86,7 +85,7 @@ async def test_lease_is_renewed_and_signals_are_forwarded():
     assert await command.task == 0
 
 
-async def test_loss_kills_and_waits():
+async def test_losing_the_lock_kills_the_command_and_waits_for_its_exit():
     """The caller releases the lock as soon as the call returns."""
     command = FakeCommand()
     command.lost.set_result(None)
@@ -97,8 +96,8 @@ async def test_loss_kills_and_waits():
     assert await command.task is None
 
 
-async def test_cancellation_kills():
-    """The command does not continue unsupervised."""
+async def test_cancellation_kills_the_command():
+    """Otherwise the command would continue unsupervised."""
     command = FakeCommand()
     await command.renewals.acquire()
     command.task.cancel()

@@ -1,4 +1,4 @@
-"""No process of a job outlives its supervision, and the job runs as it would unsupervised."""
+"""A job's processes end with their supervisors, and otherwise run as they would unsupervised."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def _all_gone(process, timeout_s=0):
     ],
 )
 def test_detached_processes_are_killed(start, victims, number, code):
-    """If coord survives, they are gone before it returns."""
+    """If coord itself survives the signal, they are gone before it exits."""
     process = start(DETACHING, prefix=["env", "--default-signal=HUP"])  # Undoes a nohup of pytest.
     os.kill(_await_detached(process)[victims], number)
 
@@ -111,8 +111,7 @@ def _kill_together(*pids):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("victims", ["coord backup", "coord guardian", "backup guardian"])
-def test_one_surviving_supervisor_is_enough(start, victims):
-    """Any two of the three processes may be killed."""
+def test_the_job_is_killed_if_any_two_of_its_three_supervisors_are_killed(start, victims):
     process = start(DETACHING)
     pids = _await_detached(process)
     _kill_together(*(pids[name] for name in victims.split()))
@@ -121,7 +120,7 @@ def test_one_surviving_supervisor_is_enough(start, victims):
 
 
 def test_kernel_kills_the_group_if_no_supervisor_survives(start):
-    """For example after all Python processes were killed."""
+    """This can happen when all Python processes are killed."""
     process = start("trap '' HUP IO; sleep 300 & echo $PPID; wait")
     guardian = int(process.stdout.readline())
     _kill_together(process.pid, _parent(guardian), guardian)
@@ -143,8 +142,7 @@ def test_leftovers_are_killed_even_if_the_helpers_were_stopped(start):
 
 
 @pytest.mark.slow
-def test_lease_expires_while_coord_is_stopped(start):
-    """The guardian needs no help from coord."""
+def test_the_guardian_kills_the_job_if_the_lease_expires_while_coord_is_paused(start):
     process = start("setsid sh -c 'echo $$; exec sleep 300' & wait", LEASE="3")
     worker = pidfd_open(int(process.stdout.readline()))
     os.killpg(process.pid, signal.SIGSTOP)
@@ -166,7 +164,6 @@ def test_job_does_not_start_on_an_expired_lease(start):
 
 @pytest.mark.slow
 def test_process_that_keeps_changing_its_pid_is_killed(start):
-    """It forks, leaves its session and exits in a loop."""
     program = """
 import os, signal, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -185,8 +182,7 @@ print("survived")
 
 
 @pytest.mark.slow
-def test_process_group_is_killed_on_other_systems(start, tmp_path):
-    """The helpers run as they would without subreapers."""
+def test_the_process_group_is_killed_on_systems_without_subreapers(start, tmp_path):
     runner = tmp_path / "runner.py"
     runner.write_text(
         "import runpy, sys; from coord.agent.jobs import job\n"
@@ -239,8 +235,7 @@ print("terminated, then", signal.sigtimedwait(wanted, 0.2))
 
 
 @pytest.mark.slow
-def test_signals_arrive_once(start):
-    """Even if they are sent to coord's whole process group."""
+def test_a_signal_to_coords_process_group_reaches_the_job_exactly_once(start):
     process = start('exec "$PYTHON" -c "$PROGRAM"', PYTHON=sys.executable, PROGRAM=REPORT_SIGNALS)
     assert process.stdout.readline() == b"ready\n"
     for name in ("RTMIN", "INT", "QUIT", "USR1", "USR2", "ALRM", "WINCH"):
@@ -254,7 +249,7 @@ def test_signals_arrive_once(start):
 @pytest.mark.slow
 @pytest.mark.parametrize("wrapper", ["", "setsid"])
 def test_workers_get_one_sigterm_and_time_to_handle_it(start, wrapper):
-    """Their parent shell dies at once."""
+    """The grace period applies although their parent shell exits at once."""
     script = f'{wrapper} "$PYTHON" -c "$PROGRAM"; echo done'
     process = start(script, PYTHON=sys.executable, PROGRAM=REPORT_SIGNALS, GRACE="30")
     assert process.stdout.readline() == b"ready\n"

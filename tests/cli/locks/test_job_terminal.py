@@ -64,8 +64,7 @@ def shell():
 
 
 @pytest.mark.slow
-def test_keyboard_and_job_control(shell):
-    """Input, Ctrl-Z, bg, fg and Ctrl-C."""
+def test_input_ctrl_z_bg_fg_and_ctrl_c_work_on_a_job(shell):
     shell.expect(f"{RUN} {ECHO}\n", "ready")
     for word in ("one", "two"):
         shell.expect("\x1a", "Stopped", PROMPT)
@@ -79,7 +78,7 @@ def test_keyboard_and_job_control(shell):
 
 @pytest.mark.slow
 def test_background_job_stops_for_input_and_can_be_killed(shell):
-    """It does not take the terminal from the shell."""
+    """The job must not take the terminal from the shell."""
     shell.expect(f"{RUN} {ECHO} &\n", "Stopped")
     shell.expect("kill %1\n", "Exit 143")
 
@@ -87,7 +86,7 @@ def test_background_job_stops_for_input_and_can_be_killed(shell):
 @pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", "| cat", "< /dev/null"])
 def test_resize_and_suspend_reach_the_job(shell, suffix):
-    """Whether the job or coord is in the foreground."""
+    """Depending on the redirection, either the job or coord is in the foreground."""
     script = "trap 'stty size </dev/tty' WINCH; sleep 300 & echo ready; while :; do wait; done"
     shell.expect(f"{RUN} sh -c {shlex.quote(script)} {suffix}\n", "ready")
     termios.tcsetwinsize(shell.master, (31, 97))
@@ -114,8 +113,8 @@ def test_job_in_a_pipeline_gets_the_keyboard_when_it_reads(shell, wrapper):
 
 
 @pytest.mark.slow
-def test_script_gets_the_terminal_back(shell):
-    """Ctrl-Z, which does not reach the script, does not hang the terminal either."""
+def test_a_calling_script_gets_the_terminal_back_after_the_job(shell):
+    """Ctrl-Z does not reach the script, and must not hang the terminal."""
     script = f"{RUN} {ECHO}; echo after; read line; echo script $line"
     shell.expect(f"sh -c {shlex.quote(script)}\n", "ready")
     shell.expect("\x1aone\n", "got one")

@@ -27,7 +27,7 @@ from tests.support.polling import until
 
 @pytest.fixture
 def client(coord_cluster, tmp_path, monkeypatch):
-    """Also points the command at the cluster and at an empty working directory."""
+    """A client. The fixture also sets COORD_HOSTS and an empty working directory."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COORD_HOSTS", coord_cluster.hosts)
     with sync.connect(coord_cluster.hosts) as client:
@@ -56,8 +56,7 @@ def read(folder):
 
 
 @pytest.mark.slow
-def test_round_trip(client):
-    """A dry run and a repeated pass write nothing and do not reload."""
+def test_push_and_pull_round_trip_the_files_and_reload_only_after_changes(client):
     files = {"a": b"\xff\r\n", "d/é x": b"2", "d/.empty": b""}
     write("in", files)
     for line in ("push in /deep/m", "pull /deep/m out"):
@@ -77,7 +76,7 @@ def test_round_trip(client):
 
 
 @pytest.mark.slow
-def test_deletion_needs_the_flag(client):
+def test_mirror_deletes_only_with_the_delete_option(client):
     """Ephemeral and reserved znodes stay, and a missing PATH does not empty DIR."""
     write("in", {"a": b"1", "d/b": b"2"})
     client.create("/old/x", make_parents=True)
@@ -99,8 +98,8 @@ def test_deletion_needs_the_flag(client):
 
 
 @pytest.mark.slow
-def test_limits_are_checked_first(client):
-    """Every offending file is named. What is within the limits is split into transactions."""
+def test_size_and_name_limits_are_checked_before_any_write(client):
+    """Every offending file is named. A large valid push is split into several transactions."""
     write("bad", {"a": b"1", "y\n": b"", "z": bytes(DATA_BYTES_MAX + 1)})
     message = once("push bad /m", code=1).stderr
     assert "z exceeds" in message
@@ -114,8 +113,7 @@ def test_limits_are_checked_first(client):
     assert not Path("out").exists()
 
 
-def test_links_do_not_lead_outside(client):
-    """Neither for reading, writing nor deleting."""
+def test_symlinks_are_not_followed_outside_the_directory(client):
     write(".", {"outside/s": b"private", "dir/a": b"1"})
     for name, target in {"alias": "a", "file": "../outside/s", "sub": "../outside"}.items():
         Path("dir", name).symlink_to(target)
@@ -185,7 +183,7 @@ def test_push_inherits_the_acl(client, coord_cluster, perms):
 
 @pytest.mark.integration
 def test_continuous_mirror_starts_without_a_cluster(client, coord_cluster):
-    """A single pass fails instead."""
+    """With --once, the command fails instead of retrying."""
     client.create("/m/a", b"1", make_parents=True)
     coord_cluster.kill_all()
     once("pull /m out --timeout 0.1", code=exits.UNAVAILABLE)
@@ -214,8 +212,8 @@ def update_volume(folder, version, files):
         shutil.rmtree(each)
 
 
-def test_push_copies_the_files_of_a_volume(client):
-    """At the top and below it, without the kubelet's own entries or links that it left behind."""
+def test_push_copies_the_files_of_a_kubernetes_volume(client):
+    """The kubelet's internal entries and stale links are skipped, also in a nested volume."""
     update_volume("in", "..2030_1", {"a": b"1", "sites/b": b"2", "old": b"3"})
     update_volume("in/secret", "..2030_1", {"key": b"4"})
     once("push in /m")
@@ -251,14 +249,13 @@ def test_a_volume_that_changes_during_a_scan_is_read_again(tmp_path, monkeypatch
         ("./d/**/a", "/d/a /d/e/f/a", "/a /d/e"),
     ],
 )
-def test_patterns(pattern, excluded, included):
-    """They work as in .gitignore."""
+def test_exclude_patterns_match_as_in_gitignore(pattern, excluded, included):
     names = f"{excluded} {included}".split()
     assert [name for name in names if is_excluded(name, [pattern])] == excluded.split()
 
 
 def test_excluded_entries_are_neither_copied_nor_deleted(client):
-    """On either side, and neither are the directories that hold them."""
+    """A directory that contains an excluded entry is not deleted either."""
     write("in", {"a": b"1", "big.tmp": bytes(DATA_BYTES_MAX + 1)})
     client.create("/m/d/theirs.tmp", b"2", make_parents=True)
     once("push in /m --delete --exclude *.tmp")
@@ -284,8 +281,7 @@ def test_pull_in_place_with_backups(client):
 
 
 @pytest.mark.integration
-def test_sighup_makes_a_pass(client):
-    """It restores a file that was changed locally, and ends nothing."""
+def test_sighup_triggers_a_pull_that_restores_a_locally_edited_file(client):
     client.create("/m/a", b"1", make_parents=True)
     command = [sys.executable, "-m", "coord", "mirror", "pull", "/m", "out"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
@@ -300,8 +296,8 @@ def test_sighup_makes_a_pass(client):
 
 
 @pytest.mark.slow
-def test_a_full_path_in_exclude_is_refused_before_it_loses_anything(client, monkeypatch):
-    """It matched nothing, so --delete removed what it was meant to protect."""
+def test_a_full_path_in_exclude_is_refused_before_anything_is_deleted(client, monkeypatch):
+    """Such a pattern matches nothing, so --delete would remove what it is meant to protect."""
     write("dir", {"notes": b"1"})
     client.create("/m/prod", b"2", make_parents=True)
     monkeypatch.setenv("HOME", str(Path.cwd()))
@@ -324,7 +320,7 @@ def test_a_pattern_may_repeat_the_name_of_the_root(client):
 
 
 @pytest.mark.slow
-def test_a_pattern_for_a_nested_directory_may_have_no_match_yet(client):
+def test_an_unmatched_pattern_for_a_same_named_subdirectory_blocks_only_deletions(client):
     write("app", {"a.conf": b"1", "app/main": b"2"})
 
     once("push app /m --exclude app/*.conf")

@@ -69,7 +69,7 @@ def _usage(**usage):
     ],
 )
 def test_a_healthy_cluster_passes_every_check(changes):
-    """Values just inside a threshold, and keys of later versions, are no findings."""
+    """The cases include values just inside a threshold, and keys from later versions."""
     assert _problems(report(1), report(2), report(3, **changes)) == []
 
 
@@ -172,22 +172,21 @@ LISTED = {"revoked": 2, "revoked_digest": "aa", "revocation_warnings": []}
     ],
 )
 def test_status_and_doctor_compare_the_revocation_lists(third, text):
-    """A server that had missed a list let its certificates in, and nothing said so."""
+    """A server that has missed a list accepts the certificates that the list revokes."""
     (finding,), (warning,) = _revoking(LISTED, LISTED, third)
 
     assert text in finding
     assert text in warning
 
 
-def test_released_servers_are_compared_by_what_they_report():
+def test_revocations_of_older_servers_are_compared_by_the_fields_they_report():
     """0.3.0 reports only a count. 0.2.0 has no lists, which matters once something is revoked."""
     assert _revoking(LISTED, LISTED, {"revoked": 2}) == ([], [])
     assert _revoking(LISTED | {"revoked": 0}, {"revoked": 0}, {}) == ([], [])
     assert _revoking(LISTED, {"revoked": 2}, {})[0] == ["its version accepts revoked certificates"]
 
 
-def test_this_hosts_clock_is_not_blamed_on_one_server():
-    """Servers that agree with each other are compared with the host as a group."""
+def test_a_wrong_local_clock_is_reported_once_and_not_for_each_server():
     ((_, result),) = _problems(*(report(n, sent_ms=NOW_MS + 60_000) for n in (1, 2, 3)))
 
     assert "differ from this host's" in result.message
@@ -204,8 +203,7 @@ def test_an_even_number_of_voters_is_a_warning():
     assert _problems(*(report(it["node"], it) for it in statuses)) == []
 
 
-def test_old_servers_pass_only_what_their_status_shows():
-    """Everything else is not checked."""
+def test_old_servers_pass_status_based_checks_and_the_rest_are_not_checked():
     results = examine([old(1), old(2), old(3)])
 
     passed = {name for name, each in results.items() if {it.level for it in each} == {OK}}
@@ -230,7 +228,7 @@ def test_old_servers_pass_only_what_their_status_shows():
     ],
 )
 def test_a_pending_feature_level_is_reported(changes, remedy):
-    """Unless the server that reports it has merely not applied the step yet."""
+    """There is no warning if another server has already reached that level."""
     step = {"level": 3, "enables": ["magic"], "held_by": [1], "outdated": [], "unreachable": []}
     held = report(1, status=status_of(1, feature_level=2, pending_upgrade=step | changes))
 
@@ -242,22 +240,20 @@ def test_a_pending_feature_level_is_reported(changes, remedy):
     assert _problems(held, report(2), report(3, status=status_of(3, feature_level=3))) == []
 
 
-def test_an_old_server_reports_its_stalls():
-    """Its status counts them."""
+def test_stalls_in_the_status_of_an_old_server_give_an_event_loop_warning():
     results = examine([old(1, stalls=2), old(2), old(3)])["event-loop"]
 
     assert [(it.level, it.servers) for it in results] == [(WARNING, (1,)), (NOT_CHECKED, (2, 3))]
 
 
 def test_a_member_that_only_its_peers_reach_is_not_a_finding():
-    """As for a 0.1.0 compose cluster seen from the host."""
+    """This is how a Docker Compose cluster of 0.1.0 looks from the host."""
     hidden = [Report(f"n{n}:2181", n, error="Name or service not known") for n in (2, 3)]
 
     assert {it.level for _, it in _problems(old(1), *hidden)} == {NOT_CHECKED}
 
 
-def test_a_dead_member_is_a_finding_and_passes_nothing():
-    """Every check of a server names it as not checked."""
+def test_a_dead_member_is_a_warning_and_is_not_checked_by_the_other_checks():
     up = [report(n, status_of(n, down=[3])) for n in (1, 2)]
 
     results = examine(
@@ -271,7 +267,7 @@ def test_a_dead_member_is_a_finding_and_passes_nothing():
 
 
 def test_a_frozen_member_is_a_finding():
-    """Its peer connections are still open, which once made it look merely unreachable from here."""
+    """Its peer connections stay open, so it looks as if only this host could not reach it."""
     frozen = Report("n3:2181", 3, error="no answer", via="n1:2181", cause=Cause.TIMEOUT)
 
     results = examine([report(1), report(2), frozen])["members"]
@@ -281,15 +277,14 @@ def test_a_frozen_member_is_a_finding():
     assert "waiting for a disk" in results[0].remedy
 
 
-def test_nothing_passes_without_an_answer():
-    """An unreachable cluster is critical, and all else is not checked."""
+def test_an_unreachable_cluster_is_critical_and_nothing_else_is_checked():
     results = examine([Report("a:1", error="Connection refused", cause=Cause.CONNECTION_REFUSED)])
 
     assert [it.level for it in results.pop("members")] == [CRITICAL]
     assert {it.level for each in results.values() for it in each} == {NOT_CHECKED}
 
 
-def test_a_removed_server_is_not_a_network_problem():
+def test_a_removed_server_is_reported_as_removed_and_not_as_a_network_problem():
     """Its former peers refuse its connections."""
     status = status_of(4, 4, down=(1, 2, 3), applied=90)
     for member in status["members"]:
@@ -308,7 +303,7 @@ def test_a_ca_that_expires_first_is_named(ca_days, is_named):
     assert ("when the CA expires" in result.message) is is_named
 
 
-def test_refused_handshakes_are_reported_as_past():
+def test_refused_handshakes_are_reported_as_events_of_the_last_5_minutes():
     changes = _tls(99, meets_unknown_ca=True, dropped_cas=["CN=a"])
     (result,) = examine([report(3, **changes)])["certificates"]
     assert "in the last 5 minutes" in result.message
@@ -330,7 +325,7 @@ def test_the_revocations_of_a_waiting_server_are_unknown():
     assert [it.level for it in examine([report(3, status)])["revocations"]] == ["not-checked"]
 
 
-def test_the_two_ways_out_of_a_held_restore_are_separate():
+def test_an_unconfirmed_restore_has_separate_remedies_to_abandon_and_to_confirm_it():
     why = f"not serving{UNCONFIRMED_SUFFIX}"
     status = status_of(3, members=[], cluster="", leader=0, why_no_leader=why)
     give_up, confirm = (it.remedy for it in examine([report(3, status)])["members"])

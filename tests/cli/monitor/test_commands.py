@@ -30,8 +30,8 @@ def _run(*arguments):
 
 
 @pytest.mark.integration
-def test_one_reachable_server_is_enough(tmp_path):
-    """The advertised client addresses lead nowhere, as from outside a container network."""
+def test_doctor_and_top_reach_all_servers_through_one_reachable_server(tmp_path):
+    """The advertised client addresses are unreachable, as from outside a container network."""
     cluster = Cluster(tmp_path, 2)
     nodes = list(cluster.nodes.values())
     initial = ",".join(f"{it.id}={it.peer}/127.0.0.1:{free_port()}" for it in nodes)
@@ -49,7 +49,7 @@ def test_one_reachable_server_is_enough(tmp_path):
         quiet = _run("doctor", *hosts, "-q", "--fail-on", "critical", "--skip", "file-system")
         top = _run("top", *hosts, "--json", "--count", "2", "--interval", "200ms")
 
-    # A server that waits for its peers was once reported as unreachable.
+    # A server that waits for its peers must not be reported as unreachable.
     assert alone.exit_code == 69
     assert "waiting to form" in alone.stdout
     answer = json.loads(doctor.stdout)
@@ -84,8 +84,10 @@ async def test_polling_survives_the_death_of_the_named_server(coord_cluster):
     assert [(each.id, bool(each.details)) for each in reports] == [(1, False), (2, True), (3, True)]
 
 
-async def test_a_server_without_the_request_gives_its_status(coord_cluster, monkeypatch):
-    """This is how 0.1.0 answers."""
+async def test_the_poller_falls_back_to_status_if_a_server_lacks_diagnostics(
+    coord_cluster, monkeypatch
+):
+    """Release 0.1.0 does not support the diagnostics request."""
     monkeypatch.delitem(decoders.OTHERS, rq.DIAGNOSTICS)
     target = Target(coord_cluster.servers[1], 10, False)
 
@@ -96,7 +98,7 @@ async def test_a_server_without_the_request_gives_its_status(coord_cluster, monk
 
 
 def test_doctor_fails_if_it_could_not_examine_a_server(coord_cluster, monkeypatch):
-    """No finding is not the same as no problem."""
+    """A server that was not examined may still have problems."""
     monkeypatch.delitem(decoders.OTHERS, rq.DIAGNOSTICS)
 
     done = _run("doctor", "--hosts", coord_cluster.hosts)
@@ -106,13 +108,15 @@ def test_doctor_fails_if_it_could_not_examine_a_server(coord_cluster, monkeypatc
 
 
 def test_a_test_cluster_is_healthy_once_it_has_started(coord_cluster):
-    """Its links had yet to be tested."""
+    """A cluster is not healthy until its link and disk speed tests have run, so the
+    fixture waits.
+    """
     status = json.loads(_run("status", "--json", "--hosts", coord_cluster.hosts).stdout)
 
     assert status["healthy"], status["reasons"]
 
 
-def test_no_secret_path_or_address_is_sent(tmp_path):
+def test_reported_settings_contain_no_secret_path_or_address(tmp_path):
     """They would leak, or be reported as differences."""
     flags = {
         "node.id": 7,
@@ -159,8 +163,8 @@ def test_q_quits_and_restores_the_terminal(coord_cluster):
 
 
 @pytest.mark.slow
-def test_top_ends_normally_when_its_reader_leaves(coord_cluster):
-    """`coord top | head -1` exited with 1, which fails a script that uses pipefail."""
+def test_top_exits_with_0_when_its_output_pipe_is_closed(coord_cluster):
+    """Otherwise `coord top | head -1` would fail a script that uses pipefail."""
     command = [sys.executable, "-m", "coord", "top", "--interval", "200ms"]
     command += ["--hosts", coord_cluster.hosts]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as top:
@@ -170,7 +174,6 @@ def test_top_ends_normally_when_its_reader_leaves(coord_cluster):
 
 
 def test_doctor_names_a_stopped_server_once(coord_cluster):
-    """Every check repeated it."""
     coord_cluster.kill(1)
 
     shown = _run("doctor", "--hosts", coord_cluster.hosts, "--skip", "disk-latency").stdout

@@ -1,4 +1,4 @@
-"""From the servers' configurations to the result of the doctor's check of their settings."""
+"""The check in ``coord doctor`` that compares the servers' settings."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _checked(*sent):
         ("auth.keytab", "/a.keytab"),
     ],
 )
-def test_a_difference_is_named(key, value):
+def test_a_setting_that_differs_between_servers_is_named_in_a_warning(key, value):
     """Each of these lets one server accept a client that another refuses."""
     (result,) = _checked(_sent({}), _sent({key: value}))
 
@@ -50,14 +50,13 @@ def test_a_difference_is_named(key, value):
         ({}, {"tls.http_auth": "required", "tls.mode": "off", "log.level": "debug"}),
     ],
 )
-def test_the_same_effect_is_no_difference(one, other):
-    """Clients cannot tell these servers apart."""
+def test_different_settings_with_the_same_effect_on_clients_give_no_warning(one, other):
     assert [it.level for it in _checked(_sent(one), _sent(other))] == [OK]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("older", [(2,), (1, 2)])
-def test_an_unreported_setting_is_never_called_equal(older):
+def test_an_unreported_setting_is_not_checked_and_not_counted_as_equal(older):
     """This holds for every setting, even if no server reports it."""
     new = _sent({})
     for key in EQUAL:
@@ -70,8 +69,8 @@ def test_an_unreported_setting_is_never_called_equal(older):
         assert equal.message == f"{len(EQUAL) - 1} settings are equal"
 
 
-def test_the_keytab_is_understood_across_releases():
-    """Released servers send its path, and released doctors expect empty text if there is none."""
+def test_the_keytab_setting_is_comparable_across_releases():
+    """Older servers send its path, and older doctors expect empty text if there is none."""
     new = _sent({"auth.keytab": "/a"})
     old = {**new, "settings": new["settings"] | {"auth.keytab": "/b"}}
 
@@ -79,8 +78,7 @@ def test_the_keytab_is_understood_across_releases():
     assert _sent({})["settings"]["auth.keytab"] == ""
 
 
-def test_no_declaration_sends_a_secret_or_path(monkeypatch):
-    """They stay on the server even if every setting is declared to be equal."""
+def test_secrets_and_paths_are_not_sent_even_if_declared_must_be_equal(monkeypatch):
     for key, option in OPTIONS.items():
         monkeypatch.setitem(OPTIONS, key, replace(option, must_be_equal=True))
     paths = "node.dir", "tls.dir", "tls.key", "auth.keytab", "audit.file", "local.socket"
@@ -93,8 +91,7 @@ def test_no_declaration_sends_a_secret_or_path(monkeypatch):
     assert not sent["settings"].keys() & {"audit.file", "audit.reads", *secret}
 
 
-def test_a_setting_of_a_later_release_is_no_warning():
-    """It is not counted as equal either."""
+def test_a_setting_of_a_later_release_is_reported_as_not_checked():
     ours = _sent({})
     later = {**ours, "settings": ours["settings"] | {"limits.later": "1"}}
 

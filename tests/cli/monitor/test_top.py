@@ -48,8 +48,7 @@ def test_a_restarted_server_has_no_rates(uptime_before_ms):
     assert frame["reads_per_s"] is None
 
 
-def test_old_and_dead_servers_show_what_is_known():
-    """An unknown rate is not shown as zero."""
+def test_unknown_rates_of_old_and_dead_servers_are_not_shown_as_zero():
     dead = Report("n3:2181", 3, error="Connection refused", cause=Cause.CONNECTION_REFUSED)
     now = [old(n, uptime_ms=62_000, applied=120, commit=120, down=[3]) for n in (1, 2)]
 
@@ -61,8 +60,8 @@ def test_old_and_dead_servers_show_what_is_known():
     assert "not reported by any server" in text
 
 
-def test_an_observer_is_named_as_in_coord_status():
-    """Its own status calls it a follower."""
+def test_an_observer_is_shown_with_the_role_observer():
+    """The server's own status reports the role follower."""
     now = _later(3)
     now.status["members"][2]["role"] = "learner"
 
@@ -88,13 +87,11 @@ def test_five_busy_servers_fit_80_by_24():
 
 
 @pytest.mark.parametrize("size", [(1, 1), (22, 5), (200, 90)])
-def test_any_screen_size_works(size):
-    """There are never more lines than rows."""
+def test_the_number_of_lines_never_exceeds_the_screen_height(size):
     assert 0 < len(lines_of(_crowded(), size)) <= size[1]
 
 
-def test_the_longest_role_is_shown_whole():
-    """It was truncated to "pre-candi". The other columns stay in place."""
+def test_the_longest_role_is_not_truncated_and_the_columns_stay_aligned():
     now = [_later(1), report(2, status_of(2, role="pre-candidate"))]
 
     rows = [it.text for it in lines_of(frame_of([report(1), report(2)], now, NOW_MS))[3:6]]

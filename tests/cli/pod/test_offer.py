@@ -1,4 +1,4 @@
-"""The pod that offers a backup can wait for longer than its certificate lasts."""
+"""``coord pod offer`` serves a backup, and may run for longer than its certificate is valid."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.tls.pki import Pki
 
 
 @pytest.mark.integration
-def test_the_offer_follows_renewed_certificates(tmp_path):
+def test_pod_offer_reloads_renewed_certificates(tmp_path):
     certs, port = Pki(tmp_path).server(), free_port()
     (tmp_path / "backup").write_text("data")
 

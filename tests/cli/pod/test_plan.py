@@ -109,8 +109,10 @@ def test_scaling_is_safe_under_faults_and_converges_after_them(roles, leader, ro
     assert model.roles == dict.fromkeys(range(1, wanted + 1), "voter") | {REMOTE: "observer"}
 
 
-def test_voters_whose_pods_are_gone_are_removed_or_asked_for():
-    """Going from 5 through 0 to 3 leaves a quorum, and going to 1 does not."""
+def test_voters_without_pods_are_removed_only_if_a_quorum_remains():
+    """Scaling from 5 through 0 to 3 leaves a quorum. Scaling to 1 does not, so the advice is to
+    scale back to 5.
+    """
     model = Model(dict.fromkeys(ALL, "voter"), 1)
     model.down = {2, 3, 4, 5}
     assert "back to 5" in next_step(replace(model.view(1), leader=0), 1, ALL, {}).reason
@@ -133,8 +135,10 @@ def test_voters_whose_pods_are_gone_are_removed_or_asked_for():
         (3, 4, set(), {1, 2, 3}, "server 4 stays an observer"),
     ],
 )
-def test_growing_never_rests_at_an_even_number_of_voters(before, replicas, pending, voters, says):
-    """With two voters, the loss of either pod stopped all writes."""
+def test_scaling_up_never_stops_at_an_even_number_of_voters(
+    before, replicas, pending, voters, says
+):
+    """With two voters, the loss of either pod would stop all writes."""
     model = Model(dict.fromkeys(range(1, before + 1), "voter"), 1)
     model.down = pending
     *_, last = (model.advance(replicas) for _ in range(10))
@@ -147,8 +151,8 @@ def test_growing_never_rests_at_an_even_number_of_voters(before, replicas, pendi
         assert model.having("voter") == set(range(1, size + 1))
 
 
-def test_a_voter_that_lost_its_volume_keeps_its_place_from_a_leftover_observer():
-    """The observer was promoted, and Raft then made the replacement a fourth voter."""
+def test_an_observer_is_not_promoted_in_place_of_a_voter_that_lost_its_volume():
+    """Otherwise the rejoining server would become a fourth voter."""
     model = Model({1: "voter", 2: "voter", 3: "joining", 4: "observer"}, 1)
     model.down = {5}
     for _ in range(5):
@@ -168,8 +172,8 @@ def test_only_a_ready_voter_that_the_majority_depends_on_is_needed(size, down, i
 
 
 @given(SERVERS, SIZES, st.sets(SERVERS), st.sampled_from(["led", "leaderless", "silent"]))
-def test_a_surplus_pod_stays_exactly_until_it_is_removed(server, replicas, down, state):
-    """Also without a quorum, and while its own server does not answer."""
+def test_a_surplus_pod_may_stop_only_after_its_server_is_removed(server, replicas, down, state):
+    """This also holds without a quorum, and while the pod's server does not reply."""
     model = Model(dict.fromkeys(ALL, "voter"), 1)
     model.down, staying = down, set(range(1, replicas + 1))
     own = replace(model.view(server), leader=int(state == "led"))
@@ -185,7 +189,7 @@ def test_a_surplus_pod_stays_exactly_until_it_is_removed(server, replicas, down,
 
 
 @given(st.sets(st.sampled_from([1, 2, 3])))
-def test_a_restarting_pod_does_not_count_on_servers_that_leave(down):
+def test_a_restarting_pod_does_not_count_departing_servers_towards_the_quorum(down):
     """Going from five to three with a new pod template deletes three pods at once."""
     model = Model(dict.fromkeys(ALL, "voter"), 4)
     model.down = down
@@ -204,7 +208,9 @@ DECLARED = st.builds(Declared, replaces=IDS, backup=IDS, zookeeper=IDS, exists=s
 
 @given(SIZES, IDS, DECLARED, FEW)
 def test_a_cluster_is_created_only_as_declared(replicas, recorded, declared, unknown):
-    """Never in place of a recorded one, never empty despite a source, and from one copy only."""
+    """A recorded cluster is replaced only on request. If a backup or ZooKeeper source is declared,
+    only server 1 loads it, and no server starts empty.
+    """
     probes = {it: Probe(problem=JOIN_ONLY.reason) for it in ALL - unknown}
     decided = {it: founding.decide(it, replicas, recorded, declared, probes) for it in ALL}
     acting = {server: it for server, it in decided.items() if not isinstance(it, Blocked)}
@@ -221,8 +227,8 @@ def test_a_cluster_is_created_only_as_declared(replicas, recorded, declared, unk
 
 
 @pytest.mark.parametrize(("leader", "excluding"), [(0, {2, 3}), (1, {2})])
-def test_only_a_lasting_refusal_excludes_a_data_directory(leader, excluding):
-    """A server that has a leader is a member, whatever a lagging peer says."""
+def test_only_a_permanent_refusal_by_a_peer_excludes_a_data_directory(leader, excluding):
+    """A server that has a leader is a member, even if a lagging peer refuses it as a non-member."""
     faults = (
         LinkFault(1, 2, "", "reworded", Cause.OTHER_CLUSTER, "0a1b"),
         LinkFault(1, 3, "", "reworded", Cause.NOT_MEMBER),

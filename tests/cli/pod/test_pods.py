@@ -192,7 +192,7 @@ def test_a_cluster_grows_shrinks_and_grows_on_the_old_volumes(pods):
 
 
 def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
-    """The restore follows an interrupted one, and a wrong file name."""
+    """The restore must succeed after an interrupted restore and after a wrong file name."""
     pods.declare(1)
     pods.api.status = 503
     pods.start(1)
@@ -226,8 +226,8 @@ def test_a_lost_cluster_is_replaced_only_on_request_and_only_once(pods):
 
 
 @pytest.mark.parametrize("is_api_down", [False, True])
-def test_a_replaced_cluster_comes_back_only_with_its_first_volume(pods, is_api_down):
-    """Growing onto its other volumes would give it a quorum again."""
+def test_a_replaced_cluster_restarts_only_with_the_old_volume_of_server_1(pods, is_api_down):
+    """Otherwise scaling up onto its other volumes would give the old cluster a quorum again."""
 
     def exchange(server, keep_as, use):
         (pods.root / f"{server}/node").rename(pods.root / f"{server}/{keep_as}")
@@ -305,15 +305,17 @@ def test_a_mistaken_restore_of_the_first_pod_does_not_replace_the_cluster(pods):
     assert "kept" in pods.run(1, "get", "/later")
 
 
-def test_a_damaged_log_is_left_to_the_server(tmp_path):
-    """The pod must start it, so that it can report or repair the damage."""
+def test_reading_the_cluster_id_from_a_damaged_log_returns_an_empty_string(tmp_path):
+    """The pod must start the server, so that the server can report or repair the damage."""
     (tmp_path / "log").mkdir()
     (tmp_path / "log/data.mdb").write_bytes(b"damaged" * 4096)
     assert volume.cluster_of(tmp_path) == ""
 
 
-def test_one_failed_read_does_not_hide_the_cluster_of_a_volume(tmp_path, monkeypatch, caplog):
-    """The pod would start a server of a cluster that has been replaced."""
+def test_reading_the_cluster_id_of_a_volume_is_retried_after_an_io_error(
+    tmp_path, monkeypatch, caplog
+):
+    """Otherwise the pod could start a server of a cluster that has been replaced."""
     (tmp_path / "log").mkdir()
     program = tmp_path / "python"
     program.write_text('#!/bin/sh\nmkdir "$0.ran" || exec echo abcd\necho EIO >&2\nexit 1\n')
@@ -324,7 +326,7 @@ def test_one_failed_read_does_not_hide_the_cluster_of_a_volume(tmp_path, monkeyp
 
 
 def test_a_failed_import_is_logged_with_its_error(pods):
-    """The command's last line is only a hint."""
+    """The last line of the import's output is only a hint, and not the error."""
     pods.declare(1, zookeeper=f"{HOST}:{free_port()}")
     pods.start(1)
     pods.wait_logged(1, "exited with")
@@ -332,7 +334,9 @@ def test_a_failed_import_is_logged_with_its_error(pods):
 
 
 @pytest.mark.parametrize(("is_running", "kept"), [(True, ["c"]), (False, ["a", "b", "c"])])
-def test_only_copies_of_a_running_cluster_are_deleted(tmp_path, is_running, kept):
+def test_set_aside_deletes_older_copies_only_if_their_cluster_is_running(
+    tmp_path, is_running, kept
+):
     """The first copy of an earlier cluster may be the only one with data."""
     (tmp_path / "node").mkdir()
     for name in "abc":
@@ -380,8 +384,8 @@ def test_a_script_can_still_add_members_after_kubectl_scale(pods):
     pods.wait_voters(3)
 
 
-def test_a_pending_pod_leaves_one_voter_and_the_api_in_peace(pods):
-    """The second server got a vote at once, and its loss then stopped all writes."""
+def test_a_pending_pod_delays_promotion_and_the_api_is_polled_slowly(pods):
+    """If the second server became a voter at once, its loss would stop all writes."""
     pods.declare(1)
     pods.start(1)
     pods.wait_ready(1)
@@ -405,7 +409,7 @@ def test_a_pending_pod_leaves_one_voter_and_the_api_in_peace(pods):
 
 
 def test_a_cluster_that_is_declared_to_exist_is_not_created_in_a_new_namespace(pods):
-    """Not even with ``replaces`` from an earlier recovery. A recorded one can still be replaced."""
+    """A leftover ``replaces`` does not allow it. A recorded cluster can still be replaced."""
     pods.declare(1, exists=True, replaces="ab" * 16)
     pods.start(1)
     pods.wait_logged(1, "set bootstrap.exists=false")
@@ -423,8 +427,8 @@ def test_a_cluster_that_is_declared_to_exist_is_not_created_in_a_new_namespace(p
     wait(lambda: pods.recorded() != lost)
 
 
-def test_the_hooks_notice_makes_a_server_unready_until_it_restarts(pods):
-    """A container that restarts keeps its /tmp."""
+def test_the_stopping_file_makes_a_server_unready_until_it_restarts(pods):
+    """The file survives a restart, because a restarted container keeps its /tmp."""
     pods.declare(1)
     pods.start(1)
     pods.wait_ready(1)

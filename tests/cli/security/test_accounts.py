@@ -44,8 +44,8 @@ def ready(hosts, **options):
 
 
 @pytest.mark.slow
-def test_listings_show_the_way_to_a_grant(coord_cluster):
-    """Without the values of ancestors. Only a znode that its ACL hides is an error."""
+def test_listings_show_the_ancestors_of_a_granted_subtree_without_their_values(coord_cluster):
+    """Within the listing, only a znode that its ACL hides causes an error."""
     host = next(iter(coord_cluster.servers.values()))
     ready(host)
     admin = {"COORD_HOSTS": host}
@@ -70,8 +70,8 @@ def test_listings_show_the_way_to_a_grant(coord_cluster):
     assert denied.stdout.splitlines()[1].split() == ["a", "-", "-", "-", "permission", "denied"]
 
 
-def test_a_subject_that_could_never_match_is_refused(coord_cluster):
-    """Such as the forms that openssl prints."""
+def test_a_certificate_subject_that_is_not_in_rfc_2253_form_is_refused(coord_cluster):
+    """Other forms, such as those that openssl prints, could never match a certificate."""
     host = next(iter(coord_cluster.servers.values()))
     ready(host)
     add = ("user", "add", "--hosts", host, "--certificate")
@@ -134,7 +134,7 @@ def test_an_operator_sets_up_and_revokes_a_user(coord_cluster):
 
 @pytest.mark.slow
 async def test_concurrent_changes_on_different_servers_all_apply(coord_cluster):
-    """They conflict and are retried. The listing needs more than one page."""
+    """The changes conflict and are retried. The listing needs more than one page."""
     first, second, _ = coord_cluster.servers.values()
     async with connect(first) as one, connect(second) as two:
         await wait_for_current_level(one)
@@ -188,8 +188,10 @@ def test_lockout_recovery_and_restore(tmp_path):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("password", ["secret", "ends in a space ", "a:b#\u2028é"])
-def test_password_and_auth_files_agree(tmp_path, encoding, password):
-    """A byte order mark changed the digest, and only the auth file lost a trailing space."""
+def test_password_and_auth_files_yield_the_same_password_in_any_encoding(
+    tmp_path, encoding, password
+):
+    """A byte order mark must be removed, and a trailing space must be kept."""
     plain, auth = tmp_path / "password", tmp_path / "auth"
     plain.write_bytes(f"{password}\r\n".encode(encoding))
     auth.write_bytes(f"digest:ann:{password}\r\n# note\r\n\r\ncoord_1_2 \r\n".encode(encoding))
@@ -199,8 +201,8 @@ def test_password_and_auth_files_agree(tmp_path, encoding, password):
     assert credentials.credentials_of(auth, None, {}) == expected
 
 
-def test_unusable_files_are_refused_without_quoting_them(tmp_path):
-    """An empty password, and a line without a scheme."""
+def test_an_empty_password_and_a_credential_without_a_scheme_are_refused(tmp_path):
+    """The error must not quote the credential."""
     file = tmp_path / "file"
     file.write_text("\n")
     result = run("acl", "digest", "ann", "--password-file", file, code=exits.CONFIG)
@@ -212,7 +214,7 @@ def test_unusable_files_are_refused_without_quoting_them(tmp_path):
 
 
 def test_the_last_administrator_is_kept_unless_forced(coord_cluster):
-    """Every way to remove one used to succeed silently, and lock the operator out."""
+    """Removing the last administrator, in any way, would lock the operator out."""
     host = next(iter(coord_cluster.servers.values()))
     ready(host)
     env = {"COORD_HOSTS": host}
@@ -236,8 +238,9 @@ def test_the_last_administrator_is_kept_unless_forced(coord_cluster):
     run("role", "revoke", "ops", "/", "--force", **env)
 
 
-def test_a_backup_job_needs_no_other_rights(coord_cluster, tmp_path):
-    """Its token takes a backup, and reads no znode."""
+def test_a_backup_role_can_take_a_backup_but_not_read_znodes_or_drop_history(
+    coord_cluster, tmp_path
+):
     hosts = ("--hosts", coord_cluster.hosts)
     ready(coord_cluster.hosts)
     run("role", "add", "backups", "--backup", *hosts)
@@ -255,8 +258,7 @@ def test_a_backup_job_needs_no_other_rights(coord_cluster, tmp_path):
     )
 
 
-def test_an_operator_purges_a_leaked_value(coord_cluster):
-    """Without a terminal, the command needs --yes."""
+def test_drop_history_purges_an_old_value_and_needs_yes_without_a_terminal(coord_cluster):
     hosts = ("--hosts", coord_cluster.hosts)
     ready(coord_cluster.hosts)
     run("create", "/password", "hunter2", *hosts)
@@ -279,8 +281,10 @@ def test_an_operator_purges_a_leaked_value(coord_cluster):
         (OperationTimeoutError, 2, []),
     ],
 )
-def test_only_a_refused_change_moves_to_a_host_with_a_leader(monkeypatch, error, leader, retried):
-    """The commands failed at random while one of the hosts was waiting to be added."""
+def test_only_a_refused_change_is_retried_on_a_host_that_has_a_leader(
+    monkeypatch, error, leader, retried
+):
+    """Without the retry, commands would fail at random while one host is waiting to be added."""
     client, opened = AsyncMock(), []
     client.admin.add_role.side_effect = [error("failed"), None]
     client.admin.status.return_value = {"applied": 1}
@@ -299,7 +303,7 @@ def test_only_a_refused_change_moves_to_a_host_with_a_leader(monkeypatch, error,
 
 @pytest.mark.integration
 def test_a_change_waits_for_a_server_that_is_joining(tmp_path, monkeypatch):
-    """The server closed the connection, and the command reported an unknown outcome."""
+    """A joining server closes the connection, which must not be reported as an unknown outcome."""
     first, joining = ServedNode(1, tmp_path / "1"), ServedNode(2, tmp_path / "2")
     initial, public_status = initial_members([first]), ask.public_status
 

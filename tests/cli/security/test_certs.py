@@ -54,8 +54,10 @@ def test_init_makes_all_that_servers_and_clients_need(certs, tmp_path):
 
 
 @pytest.mark.slow
-def test_init_replaces_only_what_needs_it(certs, tmp_path, monkeypatch):
-    """Other hosts, a damaged key or old age cause a new certificate; the CA always stays."""
+def test_init_renews_a_certificate_only_for_new_hosts_a_damaged_key_or_its_age(
+    certs, tmp_path, monkeypatch
+):
+    """The CA is always kept."""
     wanted = ["init", "--server", "1=a", "--server", "2=b", "--client", "alice"]
     assert results(certs(*wanted)) == ["created"] * 4
     assert results(certs(*wanted)) == ["kept"] * 4
@@ -92,7 +94,6 @@ def test_servers_can_share_a_certificate(certs, tmp_path):
     ],
 )
 def test_bad_input_writes_nothing(certs, tmp_path, arguments, code, said):
-    """The message says what is expected."""
     assert said in certs(*arguments, code=code)
     assert not list(tmp_path.iterdir())
 
@@ -120,7 +121,7 @@ def serial(cert_dir):
 
 @pytest.mark.slow
 def test_revoking_a_name_covers_its_replaced_certificates(certs, tmp_path):
-    """They are still valid. A name that begins alike is not affected."""
+    """Replaced certificates are still valid. A name with the same prefix is not affected."""
     certs("init", "--server", "1", "--client", "al", "--client", "al.ice")
     first = serial(tmp_path / "al")
     certs("issue", "--client", "al", "--client", "al.ice")
@@ -137,8 +138,8 @@ def test_revoking_a_name_covers_its_replaced_certificates(certs, tmp_path):
     assert revoked(tmp_path / "server-2") == {first, second}
 
 
-def test_a_ca_with_a_new_key_keeps_the_list_of_its_old_key(certs, tmp_path):
-    """Every command stopped at that list, because the name was the same."""
+def test_a_ca_with_a_new_key_keeps_the_crl_of_its_old_key(certs, tmp_path):
+    """The old CRL has the same issuer name, which must not make the commands fail."""
     old, new = Party("ca"), Party("ca")
     earlier = pem(old.crl(5))
     (tmp_path / "ca.crt").write_bytes(pem(old.certify(old), ca := new.certify(new)))
@@ -151,8 +152,7 @@ def test_a_ca_with_a_new_key_keeps_the_list_of_its_old_key(certs, tmp_path):
     assert (tmp_path / "ca.crl").read_bytes().endswith(earlier)
 
 
-def test_a_faulty_revocation_changes_nothing(certs, tmp_path):
-    """Also if the other arguments are right."""
+def test_revoke_changes_nothing_if_any_of_its_arguments_is_invalid(certs, tmp_path):
     certs("init", "--client", "al")
     foreign = Pki(tmp_path / "other").client() / "tls.crt"
     for arguments, error in (
@@ -204,14 +204,14 @@ def test_a_file_error_loses_no_revocation(certs, tmp_path, name):
 
 
 @pytest.mark.slow
-def test_a_file_error_leaves_no_holder_with_the_old_ca(certs, tmp_path):
+def test_replace_ca_switch_renews_a_certificate_despite_a_file_error(certs, tmp_path):
     certs("init", "--client", "alice")
     certs("replace-ca", "start")
     for copy in after_each_failure(tmp_path, "alice/tls.crt", "replace-ca", "switch"):
         assert (copy / "alice/tls.crt").read_bytes() != (tmp_path / "alice/tls.crt").read_bytes()
 
 
-def test_replace_ca_names_a_holder_whose_certificate_is_damaged(certs, tmp_path):
+def test_replace_ca_skips_and_reports_a_directory_with_a_damaged_certificate(certs, tmp_path):
     certs("init", "--client", "alice")
     (tmp_path / "alice/tls.crt").write_text("damaged")
     result = CliRunner().invoke(root, ["certs", "replace-ca", "start", "--dir", str(tmp_path)])
@@ -219,7 +219,7 @@ def test_replace_ca_names_a_holder_whose_certificate_is_damaged(certs, tmp_path)
     assert f"skipped {tmp_path / 'alice'}" in result.stderr
 
 
-def test_a_server_does_not_start_without_revocations_that_it_fails_to_look_up(certs, tmp_path):
+def test_a_server_does_not_start_after_an_io_error_on_a_revocation_file(certs, tmp_path):
     certs("init", "--server", "1=a")
     config = configured(tmp_path / "server-1")
     for file in (tmp_path / "server-1/ca.crl", config.node.dir / "revoked.pem"):
@@ -227,14 +227,15 @@ def test_a_server_does_not_start_without_revocations_that_it_fails_to_look_up(ce
             ServerTls(config)
 
 
-def test_an_unreadable_holder_does_not_leave_a_replacement_half_started(certs, tmp_path):
+def test_an_unreadable_certificate_does_not_leave_replace_ca_half_started(certs, tmp_path):
     certs("init", "--client", "alice", "--client", "bob")
     with failing_once(tmp_path / "alice/tls.crt"):
         certs("replace-ca", "start", code=78)
     certs("revoke", "--client", "bob")
 
 
-def test_revoke_does_not_overwrite_the_last_copies_of_a_lost_list(certs, tmp_path):
+def test_revoke_is_refused_until_a_lost_crl_is_restored_from_a_servers_copy(certs, tmp_path):
+    """Otherwise it would overwrite the last copies of the CRL."""
     certs("init", "--server", "1=a", "--client", "alice", "--client", "bob")
     certs("revoke", "--client", "alice")
     (tmp_path / "ca.crl").unlink()
@@ -244,8 +245,8 @@ def test_revoke_does_not_overwrite_the_last_copies_of_a_lost_list(certs, tmp_pat
     assert len(x509.load_pem_x509_crl((tmp_path / "server-1/ca.crl").read_bytes())) == 2
 
 
-def test_no_server_certificate_is_issued_while_the_list_of_its_ca_is_lost(certs, tmp_path):
-    """The new server got no list, so it accepted revoked certificates."""
+def test_no_server_certificate_is_issued_while_the_crl_of_its_ca_is_lost(certs, tmp_path):
+    """The new server would get no CRL, and would accept revoked certificates."""
     certs("init", "--server", "1=a", "--client", "alice")
     certs("revoke", "--client", "alice")
     (tmp_path / "ca.crl").unlink()

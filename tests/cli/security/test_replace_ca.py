@@ -44,7 +44,7 @@ class Operator:
         }
 
     def install(self, name, target=None):
-        """As scp does, this removes no file."""
+        """Copy a certificate directory to its host. Like scp, this removes no file."""
         return shutil.copytree(self.certs / name, self.place / (target or name), dirs_exist_ok=True)
 
     def files(self):
@@ -74,7 +74,7 @@ async def admits(tls, directory):
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_browser_files")
 @pytest.mark.parametrize("seed", sampled(range(6), [0]))
-async def test_the_procedures_work_in_any_order(operator, seed):
+async def test_ca_replacement_renewal_and_revocation_work_in_any_order(operator, seed):
     """A client that is not revoked can connect, whichever end gets its new files first."""
     rng, good, stolen = random.Random(seed), {"alice", "bob", "eve"}, []
     server = operator.install("server-1")
@@ -113,8 +113,8 @@ async def test_the_procedures_work_in_any_order(operator, seed):
 
 
 @pytest.mark.slow
-async def test_the_old_ca_is_useless_afterwards(operator):
-    """Its key is gone too. A CA that the operator added stays."""
+async def test_after_the_replacement_certificates_of_the_old_ca_are_refused(operator):
+    """The old CA's key is deleted too. A CA that the operator added stays."""
     old, key = operator.install("alice"), (operator.certs / "ca.key").read_bytes()
     other = Party("other")
     (operator.certs / "ca.crt").write_bytes(pem(*operator.cas(), added := other.certify(other)))
@@ -128,7 +128,7 @@ async def test_the_old_ca_is_useless_afterwards(operator):
 
 
 @pytest.mark.slow
-def test_a_repeated_or_misplaced_step_changes_nothing(operator):
+def test_a_repeated_or_out_of_order_step_changes_nothing(operator):
     """The refusal names the step that is due."""
     for step, due in zip(STEPS, (*STEPS[1:], "start"), strict=True):
         operator.run("replace-ca", step)
@@ -145,7 +145,7 @@ def test_a_repeated_or_misplaced_step_changes_nothing(operator):
 @pytest.mark.usefixtures("no_browser_files")
 @pytest.mark.parametrize("step", STEPS)
 async def test_a_step_can_be_interrupted_at_any_file(operator, monkeypatch, step):
-    """Nothing but that step is accepted afterwards, and it completes the work."""
+    """Afterwards other commands are refused, and repeating the step completes it."""
     write = authority.replace_file
     operator.run("revoke", "--client", "eve")
     for earlier in STEPS[: STEPS.index(step)]:
@@ -177,7 +177,7 @@ async def test_a_step_can_be_interrupted_at_any_file(operator, monkeypatch, step
 
 @pytest.mark.slow
 def test_an_expired_ca_can_be_replaced(operator, monkeypatch):
-    """Every other command refuses it, and says so."""
+    """Issuing a certificate fails with an expired CA, and the error suggests replace-ca."""
     later_s = time.time() + 4_000 * 86_400
     monkeypatch.setattr(time, "time", lambda: later_s)
     assert "replace-ca" in operator.run("issue", "--client", "bob", code=78)
@@ -188,8 +188,8 @@ def test_an_expired_ca_can_be_replaced(operator, monkeypatch):
 
 
 @pytest.mark.slow
-def test_a_lost_list_or_a_damaged_record_stops_the_replacement(operator):
-    """Without the list, revoked holders would be let back in."""
+def test_a_lost_crl_or_a_damaged_state_file_stops_the_replacement(operator):
+    """Without the CRL, revoked clients would get valid certificates again."""
     operator.run("revoke", "--client", "eve")
     operator.run("replace-ca", "start")
     (operator.certs / "ca.crl").unlink()
@@ -200,8 +200,8 @@ def test_a_lost_list_or_a_damaged_record_stops_the_replacement(operator):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("options", "days"), [((), [7, 1_000, 730]), (["--days=9"], [9, 9, 9])])
-def test_certificates_keep_their_lifetime(operator, options, days):
-    """A week's certificate became valid for two years. One that ended with the CA is not short."""
+def test_reissued_certificates_keep_their_lifetime_unless_days_is_given(operator, options, days):
+    """A certificate that was cut short by the CA's expiry gets the default lifetime."""
     lifetimes = {"alice": 7, "bob": 1_000, "eve": 36_500}
     for name, each in lifetimes.items():
         operator.run("issue", f"--client={name}", f"--days={each}")
@@ -211,7 +211,8 @@ def test_certificates_keep_their_lifetime(operator, options, days):
     assert [(it.not_valid_after_utc - it.not_valid_before_utc).days for it in found] == days
 
 
-def test_an_organisations_key_is_not_destroyed(operator):
+def test_replace_ca_refuses_a_ca_that_coord_certs_did_not_create(operator):
+    """The replacement would destroy the key of an organisation's CA."""
     root = Party("root")
     ca = Identity(root.certify(root), root.key)
     (operator.certs / "ca.crt").write_bytes(ca.certificate_pem())

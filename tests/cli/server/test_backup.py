@@ -50,7 +50,7 @@ def revision_of(data):
 
 
 def test_a_backup_is_private_and_has_every_earlier_write(cluster, tmp_path, monkeypatch):
-    """Also when it takes several reads, and the checksum spans two of them."""
+    """The read size is small, so that the checksum spans two of several reads."""
     monkeypatch.setattr(admin, "BACKUP_READ_BYTES", 1_023)
     revision, file = write(cluster, "/kept"), tmp_path / "b"
     done = run(cluster, file, "--json")
@@ -67,7 +67,7 @@ def test_standard_output_gets_only_the_backup(cluster):
 
 
 def test_an_existing_file_needs_force(cluster, tmp_path, monkeypatch):
-    """Even one that appears during the download."""
+    """This includes a file that appears during the download."""
     file = tmp_path / "b"
     monkeypatch.setattr(backup_files, "_sync", lambda _fd: file.exists() or file.write_text("mine"))
     for _ in range(2):
@@ -97,7 +97,7 @@ def test_the_metrics_file_has_the_time_of_the_last_good_backup(cluster, tmp_path
 
 
 def test_the_metrics_file_shows_that_no_backup_has_succeeded(cluster, tmp_path, monkeypatch):
-    """Without a file, CoordBackupOld stayed silent about backups that had never worked."""
+    """Without a file, the CoordBackupOld alert would not fire if backups had never worked."""
     file = tmp_path / "coord.prom"
     monkeypatch.setattr(backup_files, "_sync", full_disk)
     assert run(cluster, tmp_path / "a", "--metrics-file", file).exit_code == 74
@@ -123,7 +123,7 @@ def full_disk(_fd):
     ],
 )
 def test_a_failure_changes_no_file(cluster, tmp_path, monkeypatch, fault, code):
-    """Nothing partial remains, and neither --force nor --keep removes an older backup."""
+    """No partial file remains, and neither --force nor --keep removes an older backup."""
     assert run(cluster, tmp_path).exit_code == 0
     (old,) = tmp_path.iterdir()
     before = old.read_bytes()
@@ -147,7 +147,6 @@ def test_a_server_without_the_majority_is_skipped(coord_cluster, tmp_path, fault
 
 
 def test_without_a_majority_a_backup_needs_allow_stale(coord_cluster, tmp_path):
-    """And then comes with a warning."""
     coord_cluster.kill(2)
     coord_cluster.kill(3)
     assert run(coord_cluster, tmp_path / "b", "--timeout", 0.5).exit_code == 69
@@ -157,8 +156,8 @@ def test_without_a_majority_a_backup_needs_allow_stale(coord_cluster, tmp_path):
     assert "may lack acknowledged writes" in done.stderr
 
 
-def test_every_survives_an_outage(cluster, tmp_path, monkeypatch):
-    """It reports the failures and the recovery, rotates, and stops cleanly on SIGTERM."""
+def test_periodic_backups_survive_an_outage(cluster, tmp_path, monkeypatch):
+    """The command reports failures and recovery, rotates files, and stops cleanly on SIGTERM."""
     steps = [cluster.kill_all, list, cluster.heal, list, lambda: signal.raise_signal(15)]
     real = backup.time
     clock = SimpleNamespace(time=real.time, monotonic=real.monotonic)
@@ -174,7 +173,7 @@ def test_every_survives_an_outage(cluster, tmp_path, monkeypatch):
 
 
 def test_keep_selects_only_older_files_of_its_series_and_cluster(tmp_path):
-    """By revision, although the clock went back."""
+    """Files are ordered by revision, because the clock may go back."""
     series = Series(tmp_path, "a.b[1]")
 
     def save(revision, cluster="ab" * 16, into=series):
@@ -191,8 +190,8 @@ def test_keep_selects_only_older_files_of_its_series_and_cluster(tmp_path):
     assert series.surplus(*save(11), keep=2) == [older, oldest]
 
 
-def test_a_damaged_stream_never_gets_its_checksum():
-    """The output cannot be restored, even if a script ignores the exit code."""
+def test_the_checksum_is_not_written_after_a_corrupt_backup_stream():
+    """The output then cannot be restored, even if a script ignores the exit code."""
     checksum, written = hashlib.sha256(b"body").digest(), []
     with pytest.raises(CorruptionError):
         backup_source.copy_checked(
@@ -209,7 +208,7 @@ def test_unusable_targets_are_usage_errors(arguments, cluster, tmp_path, monkeyp
     assert run(cluster, *arguments).exit_code == 2
 
 
-def test_no_login_is_advised_while_no_user_exists(tmp_path, monkeypatch):
+def test_the_error_does_not_advise_a_login_while_no_user_exists(tmp_path, monkeypatch):
     """The summary of the failures keeps the cause of the refusal, whatever its wording."""
 
     async def refuse(*_, **__):

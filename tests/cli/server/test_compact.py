@@ -85,7 +85,7 @@ def run(directory, *flags):
 @pytest.mark.slow
 @pytest.mark.parametrize("unapplied", [0, 5])
 def test_the_files_shrink_and_nothing_is_lost(tmp_path, unapplied):
-    """The new tree is trusted, and can also be rebuilt from what is left."""
+    """The new tree opens without a rebuild, and can still be rebuilt after a power loss."""
     machine, expected = stopped_server(tmp_path / "data", unapplied)
 
     report = json.loads(run(machine.directory, "--json").output)
@@ -156,7 +156,7 @@ input()
 
 @pytest.mark.slow
 @pytest.mark.parametrize("commits", [0, 1])
-def test_a_reader_that_outlives_its_server_does_no_harm(tmp_path, commits):
+def test_compact_loses_nothing_while_another_process_has_the_log_open(tmp_path, commits):
     """A killed server leaves its periodic check of the log running. The parity of the last
     transaction's id selects LMDB's meta page."""
     machine, expected = stopped_server(tmp_path / "data")
@@ -175,7 +175,7 @@ def test_a_reader_that_outlives_its_server_does_no_harm(tmp_path, commits):
 
 
 @pytest.mark.slow
-def test_it_says_why_the_old_tree_was_not_used(tmp_path):
+def test_compact_reports_why_the_old_tree_was_not_used(tmp_path):
     """The server can no longer log the reason, which may call for a check of the data."""
     machine, expected = stopped_server(tmp_path / "data")
     machine.lose_power(machine.open())
@@ -186,7 +186,7 @@ def test_it_says_why_the_old_tree_was_not_used(tmp_path):
 
 
 @pytest.mark.slow
-def test_it_says_when_history_holds_the_space(tmp_path):
+def test_compact_suggests_drop_history_if_the_history_uses_the_space(tmp_path):
     """Compacting alone frees little after a mass delete."""
     store = bootstrapped(DirectoryMachine(tmp_path))
     grow(store, 10_000)
@@ -195,7 +195,7 @@ def test_it_says_when_history_holds_the_space(tmp_path):
     assert "`coord drop-history`" in run(tmp_path).output
 
 
-def test_without_room_for_a_snapshot_the_data_stays(tmp_path, monkeypatch):
+def test_compact_fails_without_data_loss_if_there_is_no_space_for_a_snapshot(tmp_path, monkeypatch):
     """Nothing is deleted before the new snapshot exists."""
     machine, expected = stopped_server(tmp_path / "data")
     monkeypatch.setattr(opening, "free_bytes_of", lambda _directory: lambda: -MIB)
@@ -218,8 +218,7 @@ def test_a_server_that_has_never_joined_stays_empty(tmp_path):
     store.close(clean=True)
 
 
-def test_a_running_server_keeps_its_reserve(tmp_path):
-    """Nothing is touched without the lock."""
+def test_compact_refuses_a_locked_directory_and_keeps_its_reserve_file(tmp_path):
     DirectoryMachine(tmp_path).open().close(clean=True)
 
     with DirectoryLock(tmp_path), pytest.raises(DirectoryInUseError):
@@ -230,8 +229,8 @@ def test_a_running_server_keeps_its_reserve(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
-def test_root_gives_its_compacted_files_to_the_directorys_owner(tmp_path):
-    """Links lead out of the directory, and must not give away what they lead to."""
+def test_compact_as_root_chowns_the_files_to_the_directorys_owner(tmp_path):
+    """The targets of links outside the directory must keep their owner."""
     data, outside = tmp_path / "data", tmp_path / "outside"
     stopped_server(data)
     os.chown(data, 1234, 4321)

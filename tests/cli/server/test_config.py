@@ -1,4 +1,4 @@
-"""``coord config``: what can be set, and what is."""
+"""``coord config keys`` and ``coord config show``."""
 
 from __future__ import annotations
 
@@ -15,14 +15,13 @@ DIGEST = "super:qW/HnTfCSoQpB5G8LgkwT3IbiFc="
 
 
 def printed(*arguments: str, environment: dict[str, str] | None = None) -> list[str]:
-    """What a command that succeeds prints."""
+    """The output lines of a command that must succeed."""
     result = CliRunner().invoke(config_group, arguments, env=environment)
     assert result.exit_code == 0, result.output
     return result.output.splitlines()
 
 
-def test_keys_explains_every_setting() -> None:
-    """One line each: nothing has to be looked up elsewhere."""
+def test_keys_prints_a_line_with_the_variable_and_help_of_every_setting() -> None:
     lines = printed("keys")
 
     assert len(lines) == len(OPTIONS) + 1
@@ -34,16 +33,15 @@ def test_keys_explains_every_setting() -> None:
     assert "conf,dirs,envi,isro,mntr,ruok,srvr,stat,wchs" in words
 
 
-def test_keys_for_programs() -> None:
-    """The same as JSON."""
+def test_keys_json_lists_every_setting() -> None:
     rows = [json.loads(line) for line in printed("keys", "--json")]
 
     assert [row["key"] for row in rows] == list(OPTIONS)
     assert {"default", "variable", "help"} < set(rows[0])
 
 
-def test_show_tells_that_a_secret_is_set_and_not_which() -> None:
-    """The listing ends up in tickets."""
+def test_show_reports_that_a_secret_is_set_but_hides_its_value() -> None:
+    """Users paste the output into tickets."""
     lines = printed("show", *GIVEN, environment={"COORD_ZOOKEEPER_SUPER_DIGEST": DIGEST})
     (line,) = (line for line in lines if line.startswith("zookeeper.super_digest "))
 
@@ -52,8 +50,8 @@ def test_show_tells_that_a_secret_is_set_and_not_which() -> None:
     assert DIGEST not in "".join(lines)
 
 
-def test_check_reads_the_superusers_file(tmp_path):
-    """The server would not start without it."""
+def test_serve_check_fails_if_the_super_digest_file_is_missing(tmp_path):
+    """The server would not start without the file."""
     flags = ["--id=1", f"--dir={tmp_path}", "--initial=1=127.0.0.1:2281/127.0.0.1:2181"]
     absent = f"--set=zookeeper.super_digest_file={tmp_path}/absent"
 

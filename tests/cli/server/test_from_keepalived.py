@@ -155,7 +155,6 @@ def test_a_sync_group_becomes_one_table(run):
 
 
 def test_a_virtual_server_becomes_instances_and_a_template(run):
-    """The checks keep their meaning."""
     result = run(LVS)
     made = tomllib.loads(result.stdout)
     real, sorry = made["register"]
@@ -215,8 +214,9 @@ def test_a_virtual_server_becomes_instances_and_a_template(run):
         ("track_interface {\neth1\n}", "check_cmd", "grep -qx 1 /sys/class/net/eth1/carrier"),
     ],
 )
-def test_settings_and_syntax(run, lines, key, value):
-    """Conditions, parameters and includes work as in keepalived."""
+def test_settings_conditions_parameters_and_includes_are_read_as_in_keepalived(
+    run, lines, key, value
+):
     Path("conf.d").mkdir()
     Path("conf.d/a.conf").write_text("priority 42")
 
@@ -282,8 +282,8 @@ def test_settings_and_syntax(run, lines, key, value):
         (LVS.replace("HTTP_GET", "SSL_GET"), ["SSL_GET"]),
     ],
 )
-def test_strict_fails_on_risks_only(run, text, keywords):
-    """It writes nothing then, and the report is still printed."""
+def test_strict_fails_only_if_an_omitted_setting_is_a_risk(run, text, keywords):
+    """On failure no file is written, but the report is still printed."""
     result = run(text, "--strict", "--json", "-o", "out.toml")
     omitted = json.loads(result.stdout)["omitted"]
 
@@ -308,8 +308,10 @@ def test_strict_fails_on_risks_only(run, text, keywords):
         (_tracking("weight 2") + "vrrp_sync_group g {\ngroup {\na\n}\n}", {"check_cmd": None}),
     ],
 )
-def test_several_and_weighted_scripts(run, text, expected):
-    """A quick check took the slowest timing, and both "primary" and "replica" had to pass."""
+def test_multiple_and_weighted_track_scripts_are_translated_into_checks(run, text, expected):
+    """A quick check must not get the slowest timing. Weighted scripts may exclude each other, such
+    as "primary" and "replica", so they cannot all be required.
+    """
     table = tomllib.loads(run(text).stdout)["vip"][0]
 
     assert {key: table.get(key) for key in expected} == expected
@@ -328,7 +330,7 @@ def test_several_and_weighted_scripts(run, text, expected):
 )
 @pytest.mark.parametrize("command", ["{}", "/bin/sh {}", "/bin/sh -c '{} now'"])
 def test_a_script_that_stops_keepalived_is_reported(run, tmp_path, command, code, is_reported):
-    """It exits with 0 either way, so the address would stay on a host whose service has died."""
+    """Such a script always exits with 0, so the address would stay with a dead service."""
     script = tmp_path / "check.sh"
     script.write_text(f"#!/bin/sh\n{code}\n")
     script.chmod(0o755)
@@ -362,8 +364,8 @@ def test_a_cluster_on_another_network_is_a_risk(run, monkeypatch, devices, code)
         (INSTANCE.format("notify /bin/echo").replace("192.0.2.1", ""), ["vrrp_instance"]),
     ],
 )
-def test_only_a_holder_that_would_hear_its_successor_keeps_its_role(run, text, keywords):
-    """The report names the cost of releasing it, and the other choice."""
+def test_on_outage_is_keep_only_if_the_holder_can_detect_its_successor(run, text, keywords):
+    """Otherwise it is "release", and the report explains the cost and the alternative."""
     made = json.loads(run(text, "--json").stdout)
     risks = [each for each in made["omitted"] if each["is_risk"]]
     advice = re.compile(r'no primary while the cluster is down; set "keep"')
@@ -373,8 +375,8 @@ def test_only_a_holder_that_would_hear_its_successor_keeps_its_role(run, text, k
 
 
 @pytest.mark.parametrize("servers", ["", LVS, LVS.replace("192.0.2.10 80", "fwmark 1")])
-def test_only_a_director_depends_on_keepalived(run, servers):
-    """That includes one whose virtual servers stay in keepalived.conf."""
+def test_only_an_lvs_director_gets_a_check_that_keepalived_is_running(run, servers):
+    """That includes a director whose virtual servers stay in keepalived.conf."""
     table = tomllib.loads(run(INSTANCE.format("") + servers).stdout)["vip"][0]
 
     assert ("keepalived" in table.get("check_cmd", "")) == bool(servers)
@@ -382,7 +384,7 @@ def test_only_a_director_depends_on_keepalived(run, servers):
 
 @pytest.mark.skipif(not Path("/proc/self").exists(), reason="the check reads /proc")
 @pytest.mark.parametrize(("name", "passes"), [("/usr/sbin/keepalived", True), ("other", False)])
-def test_another_process_with_keepaliveds_id_does_not_pass(run, name, passes):
+def test_the_keepalived_check_fails_if_another_process_has_its_pid(run, name, passes):
     """A keepalived that was killed leaves its pid file behind."""
     check = tomllib.loads(run(INSTANCE.format("") + LVS).stdout)["vip"][0]["check_cmd"]
     words = [name, "-c", "echo $$; read line"]
@@ -428,7 +430,7 @@ def test_a_deprecated_ipv6_address_is_reported(run, prefix, is_noted):
     ],
 )
 def test_a_tracked_process_becomes_a_check(run, lines, passes):
-    """The name is no regular expression."""
+    """The process name must not be treated as a regular expression."""
     name = f"a+{uuid.uuid4().hex[:8]}"
     Path(name).symlink_to("/bin/sleep")
     text = f"vrrp_track_process p {{\n{lines.format(name)}\n}}\n"
@@ -442,7 +444,9 @@ def test_a_tracked_process_becomes_a_check(run, lines, passes):
 
 
 def test_an_instance_without_addresses_becomes_an_election(run):
-    """Its script moves a cloud provider's address. A mistyped address must not give one."""
+    """Such an instance moves a cloud provider's address with a script. An instance with a mistyped
+    address is an error instead.
+    """
     text = "vrrp_instance a {\nvirtual_router_id 7\npriority 9\nnotify /bin/echo\n}\n"
     result = run(text)
 
@@ -465,8 +469,10 @@ def test_an_instance_without_addresses_becomes_an_election(run):
     ("first", "second", "is_shared"),
     [("10.0.0.5", "10.0.0.5", True), ("10.0.0.5", "10.0.0.6", False), ("::1", "::1", False)],
 )
-def test_hosts_share_only_the_same_real_servers(run, first, second, is_shared):
-    """Two database hosts that each listed only themselves became a balancer over both."""
+def test_two_hosts_share_a_tag_only_if_they_list_the_same_real_servers(
+    run, first, second, is_shared
+):
+    """Otherwise two database hosts that each list only themselves would balance over both."""
     one = tomllib.loads(run(LVS.replace("10.0.0.5", first)).stdout)
     other = tomllib.loads(run(LVS.replace("10.0.0.5", second), "--config-id", "lb2").stdout)
 
@@ -474,7 +480,7 @@ def test_hosts_share_only_the_same_real_servers(run, first, second, is_shared):
 
 
 def test_checkers_inherit_their_settings(run):
-    """A setting of the virtual server applies unless the real server or the checker has its own."""
+    """A virtual server's setting applies unless the real server or the checker overrides it."""
     text = """virtual_server 192.0.2.10 80 {
         protocol TCP\nweight 4\nretry 3\nconnect_timeout 9\ndelay_loop 5\npersistence_timeout
         real_server 10.0.0.5 80 {\nconnect_timeout 7\nTCP_CHECK {\nnb_get_retry 8\n}\n}
@@ -489,7 +495,7 @@ def test_checkers_inherit_their_settings(run):
 
 
 def test_the_report_names_the_kernel_settings_that_the_agent_changes(run):
-    """They affect the whole host, and the way back has to undo the one for LVS."""
+    """They affect the whole host, and the guide's rollback has to undo the one for LVS."""
     setting = "net.ipv4.vs.expire_quiescent_template"
     guide = (Path(__file__).parents[3] / "docs/guide/keepalived.md").read_text(encoding="utf-8")
 
@@ -501,7 +507,7 @@ def test_the_report_names_the_kernel_settings_that_the_agent_changes(run):
 
 @pytest.mark.needs("keepalived")
 def test_the_rendered_file_keeps_the_persistence(run):
-    """It must not check port 80 either, since the server was checked on another one."""
+    """The file must not add a TCP check of port 80, because the original checked another port."""
     variables = {k: str(v) for k, v in tomllib.loads(run(LVS).stdout)["render"][0]["var"].items()}
     tagged = {variables["tag"]: [Instance(service="a", address="10.0.0.5", port=80)]}
     readers = SimpleNamespace(**dict.fromkeys(READERS))
@@ -514,8 +520,7 @@ def test_the_rendered_file_keeps_the_persistence(run):
     subprocess.run(["keepalived", "-t", "-f", "out.conf"], check=True)
 
 
-def test_control_characters_stay_text(run):
-    """Neither the terminal nor the agent's file gets them from a name or a command."""
+def test_control_characters_in_names_and_commands_are_escaped(run):
     text = INSTANCE.format("x\x1b[2J\nnotify \"/bin/echo '\\n[[cron]]\x9b'\"").replace(
         " a ", " \x1b "
     )
@@ -525,8 +530,8 @@ def test_control_characters_stay_text(run):
     assert list(tomllib.loads(result.stdout)) == ["hosts", "vip"]
 
 
-def test_text_stays_text(run):
-    """Scripts run without a shell in keepalived, so the translation must not gain one."""
+def test_shell_metacharacters_in_a_script_are_quoted(run):
+    """In keepalived, scripts run without a shell."""
     result = run(INSTANCE.format('notify_master "/bin/echo a;b $(id) \\"c  d\\""'))
     command = tomllib.loads(result.stdout)["vip"][0]["on_gain"]
 
@@ -534,8 +539,7 @@ def test_text_stays_text(run):
     assert "without a shell" in result.stderr
 
 
-def test_line_ends_and_encodings(run):
-    """A comment in Latin-1 is no obstacle."""
+def test_line_endings_and_encodings_do_not_change_the_result(run):
     text = f"# r\u00e9seau\n{PAIR}"
     expected = run(text).stdout
     for data in (text.encode("latin-1"), text.replace("\n", "\r\n").encode("utf-8-sig")):
@@ -554,16 +558,14 @@ def test_line_ends_and_encodings(run):
         ("$A=$A $A\n$A", "line 2: too much text, or a circular parameter"),
     ],
 )
-def test_bad_input(run, text, message):
-    """Nothing is written."""
+def test_invalid_input_exits_with_78_and_writes_no_file(run, text, message):
     result = run(text, "-o", "out.toml")
 
     assert (result.exit_code, Path("out.toml").exists()) == (78, False)
     assert message in result.stderr
 
 
-def test_output_file_and_json(run):
-    """An existing file is not replaced."""
+def test_the_output_file_matches_the_json_report_and_is_never_overwritten(run):
     report = json.loads(run(PAIR, "-o", "out.toml", "--json").stdout)
 
     assert report["tables"][0]["keys"] == tomllib.loads(Path("out.toml").read_text())["vip"][0]
@@ -573,8 +575,8 @@ def test_output_file_and_json(run):
 
 
 @pytest.mark.needs("keepalived")
-def test_the_samples_of_keepalived(run):
-    """Each gives a valid file, except those that have only firewall marks or address ranges."""
+def test_keepaliveds_sample_files_translate_into_valid_agent_files(run):
+    """Samples that have only firewall marks or address ranges are refused."""
     samples = sorted(SAMPLES.glob("keepalived.conf.*"))
     if not samples:
         pytest.skip("keepalived was installed without its documentation")
@@ -591,8 +593,7 @@ def test_the_samples_of_keepalived(run):
 
 
 @pytest.mark.parametrize(("given", "scaled"), [((300, 100), [256, 85]), ((12_500, 1), [256, 1])])
-def test_high_weights_keep_their_ratio(run, given, scaled):
-    """A weight above 256 became 1, which sent the least traffic to the largest server."""
+def test_weights_above_256_are_scaled_down_in_proportion(run, given, scaled):
     servers = "".join(
         f"real_server 10.0.0.{n} 80 {{\nweight {w}\n}}\n" for n, w in enumerate(given, 1)
     )

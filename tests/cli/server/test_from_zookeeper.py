@@ -192,7 +192,7 @@ def test_a_single_server_needs_no_myid(lines, peer):
 
 
 def test_a_standalone_peer_port_avoids_the_usual_tls_port():
-    """Both were 2281, and the server did not start."""
+    """Otherwise both ports would be 2281, and the server would not start."""
     settings, _, _ = translated("secureClientPort=2281", "--tls-dir=/tls")
 
     assert (settings["node.client"], settings["node.peer"]) == ("0.0.0.0:2281", "127.0.0.1:2381")
@@ -224,7 +224,9 @@ def test_http_is_off_where_its_port_may_be_taken(more, reason):
     ],
 )
 def test_a_busy_http_port_is_kept_only_if_zookeeper_has_it(monkeypatch, host, reply, is_kept):
-    """Probes on the AdminServer keep working, and another program does not stop coord."""
+    """Probes of ZooKeeper's AdminServer must keep working, but a port that another program holds
+    would prevent coord from starting.
+    """
     monkeypatch.setattr(from_zookeeper, "is_taken", is_taken)
 
     class Handler(BaseHTTPRequestHandler):
@@ -251,7 +253,7 @@ def test_a_busy_http_port_is_kept_only_if_zookeeper_has_it(monkeypatch, host, re
          "secureClientPort"),
     ],
 )  # fmt: skip
-def test_of_two_client_ports_one_that_other_hosts_reach_is_kept(more, client, mode, lost):
+def test_of_two_client_ports_the_one_reachable_from_other_hosts_is_kept(more, client, mode, lost):
     """Plaintext is never accepted on more addresses than before."""
     text = f"{ENSEMBLE}secureClientPort=2281\n{more}"
 
@@ -272,7 +274,7 @@ def test_of_two_client_ports_one_that_other_hosts_reach_is_kept(more, client, mo
     ],
 )
 def test_a_limit_out_of_range_becomes_the_nearest_allowed_one(source, value, key, nearest):
-    """A jute.maxbuffer of 50 MiB became the default of 1 MiB."""
+    """Otherwise a jute.maxbuffer of 50 MiB would become the default of 1 MiB."""
     settings, omitted, _ = translated(f"{ENSEMBLE}{source}={value}")
 
     assert settings[key] == nearest
@@ -282,7 +284,7 @@ def test_a_limit_out_of_range_becomes_the_nearest_allowed_one(source, value, key
 @pytest.mark.parametrize(
     ("more", "words"), [("", "srvr"), ("4lw.commands.whitelist=ruok,stat,mntr", "mntr, srvr, stat")]
 )
-def test_the_words_that_a_required_login_silences_are_named(more, words):
+def test_a_note_lists_the_four_letter_words_that_a_required_login_refuses(more, words):
     assert f"refuse {words}:" in run(f"{ENSEMBLE}sessionRequireClientSASLAuth=true\n{more}").stderr
     assert "refuse" not in run(ENSEMBLE + more).stderr
 
@@ -316,7 +318,9 @@ def test_partly_translated_keys_are_named():
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])
 def test_secrets_are_not_shown(flags):
-    """Not even one that an editor wrapped onto its own line, where it reads as a key."""
+    """This includes a secret that an editor wrapped onto the next line, where it parses
+    as a key.
+    """
     keys = ("ssl.keyStore.password", "DigestAuthenticationProvider.superDigest", "x.token")
     more = "".join(f"{key}={SECRET}\n" for key in keys) + f"{SECRET}\n{SECRET}Password\n"
 
@@ -353,9 +357,10 @@ def test_bad_input_is_refused(more, flags, message):
 
 
 @pytest.mark.integration
-async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
-    """Each server's file knows only its own client port, yet the cluster learns all of them.
-    Like ZooKeeper, it does not publish them."""
+async def test_the_translated_files_start_a_cluster(tmp_path, monkeypatch):
+    """Each file has only its server's client port, but the cluster learns all of them. Like
+    ZooKeeper, it does not publish them.
+    """
     command = [sys.executable, "-m", "coord", "serve", "--config"]
     monkeypatch.setattr(ServedNode, "command", lambda node, _: [*command, f"{node.id}.toml"])
     cluster = Cluster(tmp_path, 2)
@@ -380,8 +385,10 @@ async def test_the_files_start_a_cluster(tmp_path, monkeypatch):
 @pytest.mark.slow
 @pytest.mark.parametrize("line", ["", "clientPortAddress=0.0.0.0"])
 @pytest.mark.parametrize(("is_dual_stack", "host"), [(True, "[::]"), (False, "0.0.0.0")])
-def test_a_wildcard_keeps_ipv6_or_says_why_not(monkeypatch, line, is_dual_stack, host):
-    """Java's wildcard accepts both families."""
+def test_a_wildcard_address_listens_on_ipv6_too_or_gets_an_ipv4_only_note(
+    monkeypatch, line, is_dual_stack, host
+):
+    """Java's wildcard address accepts both IPv4 and IPv6."""
     monkeypatch.setattr(from_zookeeper, "is_dual_stack", lambda: is_dual_stack)
 
     text = f"{ENSEMBLE}quorumListenOnAllIPs=true\nadmin.enableServer=true\n{line}"
@@ -441,7 +448,7 @@ def test_sasl_settings_come_with_their_remedies():
     ],
 )
 def test_the_clients_that_a_required_login_refuses_are_named(more, is_required, refused):
-    """ZooKeeper admitted them, and they lost their sessions in the cutover without a warning."""
+    """ZooKeeper admits these clients, so they would lose their sessions at the cutover."""
     text = f"{ENSEMBLE}enforce.auth.enabled=true\nenforce.auth.schemes={more}"
 
     settings, _, notes = translated(text)
@@ -451,8 +458,8 @@ def test_the_clients_that_a_required_login_refuses_are_named(more, is_required, 
     assert [it for it in kinds if it in "".join(notes)] == refused
 
 
-def test_relative_paths_start_in_the_working_directory(tmp_path):
-    """A relative keytab was refused, and the server did not find a relative key store."""
+def test_relative_paths_are_resolved_against_the_working_directory(tmp_path):
+    """The server would refuse a relative keytab, and would not find a relative key store."""
     for name in ("zk/key.pem", "zk/dynamic"):
         (tmp_path / name).touch()
     Path("jaas").write_text('Server { a.Krb5LoginModule required keyTab="./conf/zk.keytab"; };')
@@ -474,7 +481,7 @@ def test_relative_paths_start_in_the_working_directory(tmp_path):
 
 
 def test_a_standalone_server_gets_a_free_peer_port(monkeypatch):
-    """The check and the dry run passed, and coord did not start after ZooKeeper had stopped."""
+    """Otherwise the check and the dry run would pass, but coord would not start at the cutover."""
     monkeypatch.setattr(from_zookeeper, "is_taken", lambda address: address.port in {2281, 2282})
 
     settings, _, notes = translated("clientPort=2181")
@@ -486,7 +493,7 @@ def test_a_standalone_server_gets_a_free_peer_port(monkeypatch):
     assert any("another program listens on port 2281" in note for note in notes)
 
 
-def test_a_missing_data_directory_does_not_spoil_the_output():
+def test_a_missing_data_directory_gives_only_a_note():
     _, _, notes = translated(f"{ENSEMBLE}dataDir=elsewhere", "--id=2")
 
     (note,) = [it for it in notes if "dataDir" in it]

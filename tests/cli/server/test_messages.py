@@ -24,8 +24,10 @@ def backup(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
-    """Exit code 74 made an intact backup look lost."""
+def test_verify_does_not_report_damage_if_its_subprocess_cannot_start(
+    tmp_path, backup, monkeypatch
+):
+    """Exit code 74 would make an intact backup look lost."""
     (python := tmp_path / "python").touch()
     monkeypatch.setattr(sys, "executable", str(python))
     for source in (backup, FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path / "data")):
@@ -35,14 +37,13 @@ def test_a_check_that_cannot_start_is_not_damage(tmp_path, backup, monkeypatch):
 
 
 @pytest.mark.slow
-def test_verify_suggests_the_servers_of_a_dev_directory(tmp_path):
-    """It suggested *.snapshot, which matches nothing there."""
+def test_verify_of_a_dev_directory_suggests_its_server_directories(tmp_path):
     server = FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path / "node-1")
     assert run("verify", tmp_path).stderr.endswith(f"coord verify {server}\n")
 
 
 def test_backup_names_the_missing_quorum(coord_cluster, tmp_path):
-    """Also while the leader has not yet noticed the loss."""
+    """The leader may not have noticed the loss yet."""
     for server in coord_cluster.servers.keys() - {coord_cluster.leader}:
         coord_cluster.kill(server)
     done = run("backup", tmp_path / "b", "--hosts", coord_cluster.hosts, "--timeout", 1)
@@ -52,8 +53,7 @@ def test_backup_names_the_missing_quorum(coord_cluster, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_isolated_restore_is_private_and_has_no_other_servers(tmp_path, backup):
-    """The directory was readable by all users, and the advice was to start "the others"."""
+def test_an_isolated_restore_has_mode_0700_and_advises_starting_only_one_server(tmp_path, backup):
     done = run("restore", backup, "--dir", tmp_path / "data", "--isolated", "--id", 1)
     assert done.stdout.endswith("start it as server 1\n")
     assert (tmp_path / "data").stat().st_mode & 0o777 == 0o700

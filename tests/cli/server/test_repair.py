@@ -1,4 +1,4 @@
-"""``coord repair`` on directories: what it says, what it leaves, how it ends."""
+"""``coord repair``: its output, its exit codes and its effect on the data directory."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ from tests.support.store.store_fixtures import (
 )
 
 NOBODY = "127.0.0.1:1"
-"""Where no node listens."""
+"""An address at which no server listens."""
 
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Sound, and used by nobody."""
+    """An intact data directory that no server is using."""
     machine = DirectoryMachine(tmp_path / "data")
     store = bootstrapped(machine)
     grow(store, 30)
@@ -54,8 +54,9 @@ def repair(directory: Path, *flags: str) -> Result:
 
 
 @pytest.mark.slow
-def test_a_sound_directory(directory: Path) -> None:
-    """Every part is named, and nothing is done."""
+def test_an_intact_directory_is_reported_as_undamaged_and_nothing_is_quarantined(
+    directory: Path,
+) -> None:
     done = repair(directory)
     assert done.exit_code == 0, done.output
     assert "nothing is damaged" in done.output
@@ -63,7 +64,6 @@ def test_a_sound_directory(directory: Path) -> None:
 
 
 def test_a_directory_in_use_is_left_alone(directory: Path) -> None:
-    """The node must be down."""
     lock = DirectoryLock(directory)
     done = repair(directory)
     lock.release()
@@ -72,8 +72,9 @@ def test_a_directory_in_use_is_left_alone(directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_log_is_reported_and_kept(directory: Path) -> None:
-    """With --check, and while nobody says that the directory is not needed; --force clears it."""
+def test_a_damaged_log_is_quarantined_only_with_force_if_no_peer_is_reachable(
+    directory: Path,
+) -> None:
     (directory / LOG / DATA_FILE).write_bytes(b"no pages")
     done = repair(directory, "--check")
     assert done.exit_code == 74
@@ -91,8 +92,10 @@ def test_a_damaged_log_is_reported_and_kept(directory: Path) -> None:
     assert (directory / "quarantine" / "1" / LOG / DATA_FILE).read_bytes() == b"no pages"
 
 
-def test_another_cluster_is_no_peer(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That it can commit says nothing about this directory."""
+def test_repair_is_refused_if_the_hosts_belong_to_another_cluster(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That cluster's quorum does not prove that this directory's data exists elsewhere."""
     (directory / "tree-1" / DATA_FILE).unlink()
     lost = Diagnosis((), "its log is damaged", CLUSTER)
     monkeypatch.setattr(DirectoryDoctor, "examine", lambda _: lost)
@@ -108,8 +111,10 @@ def test_another_cluster_is_no_peer(directory: Path, monkeypatch: pytest.MonkeyP
     assert (directory / LOG / DATA_FILE).exists()
 
 
-def test_a_learner_is_no_majority(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every voter but this one is down: the last whole log may be the one in this directory."""
+def test_repair_is_refused_if_only_a_learner_is_reachable(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With all other voters down, this directory may hold the last complete log."""
     (directory / LOG / DATA_FILE).write_bytes(b"no pages")
     roles = {1: "voter", 2: "voter", 3: "voter", 4: "learner"}
     members = [{"id": k, "role": role, "client": f"h{k}:1"} for k, role in roles.items()]
@@ -127,8 +132,10 @@ def test_a_learner_is_no_majority(directory: Path, monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_caught_up", "code"), [(False, 69), (True, 0)])
-def test_a_peer_that_is_behind_is_no_majority(directory, monkeypatch, is_caught_up, code):
-    """A leader and a follower that only answered were enough, which left one copy of the data."""
+def test_repair_does_not_count_a_lagging_peer_towards_the_majority(
+    directory, monkeypatch, is_caught_up, code
+):
+    """Otherwise only one up-to-date copy of the data would remain."""
     (directory / LOG / DATA_FILE).write_bytes(b"no pages")
 
     async def gather(*_):
@@ -146,8 +153,8 @@ def test_a_peer_that_is_behind_is_no_majority(directory, monkeypatch, is_caught_
 
 
 @pytest.mark.slow
-def test_a_damaged_tree_needs_nobody(directory: Path) -> None:
-    """It is moved away, and comes back from the log."""
+def test_a_damaged_tree_is_repaired_without_peers(directory: Path) -> None:
+    """The tree is quarantined, and can be rebuilt from the log."""
     (directory / "tree-1" / DATA_FILE).write_bytes(b"no pages" * 2_000)
     done = repair(directory)
     assert done.exit_code == 0, done.output
@@ -156,8 +163,8 @@ def test_a_damaged_tree_needs_nobody(directory: Path) -> None:
     assert (directory / LOG / DATA_FILE).exists()
 
 
-def test_an_empty_directory_holds_no_data(tmp_path: Path) -> None:
-    """A wrong path is not taken for a damaged node."""
+def test_an_empty_directory_is_a_usage_error(tmp_path: Path) -> None:
+    """A wrong path must not be mistaken for a damaged node."""
     done = repair(tmp_path)
     assert done.exit_code == 2
     assert "contains no server data" in done.output
@@ -188,7 +195,7 @@ def start(directory):
 
 @pytest.mark.slow
 def test_a_directory_without_a_snapshot_can_be_moved_only_after_compaction(single, tmp_path):
-    """It was called intact, and its copy was accepted although no server could start from it."""
+    """No server could start from a copy of such a directory."""
     for done in (repair(single), CliRunner().invoke(root, ["verify", str(single)])):
         assert done.exit_code == 0, done.output
         assert "no snapshot reaches the log" in done.output
@@ -213,7 +220,7 @@ def test_an_unreadable_snapshot_is_named_once_with_a_remedy(single):
 
 
 @pytest.mark.slow
-def test_an_unrecoverable_single_server_is_not_sent_to_its_peers(single):
+def test_the_advice_for_an_unrecoverable_single_server_is_a_backup_and_not_peers(single):
     os.truncate(single / "tree-1" / DATA_FILE, 100)
     CorruptionMarker(single).note("Fatal Python error: Bus error")
     with pytest.raises(CorruptionError) as raised:
@@ -229,7 +236,7 @@ def test_an_unrecoverable_single_server_is_not_sent_to_its_peers(single):
 
 @pytest.mark.slow
 def test_repair_recovers_the_intact_tree_of_a_single_server_after_a_fatal_signal(single):
-    """Without a snapshot, neither a repair nor a restore could recover the data."""
+    """Without a snapshot, the tree is the only copy of the data."""
     CorruptionMarker(single).note("Fatal Python error: Segmentation fault")
     with pytest.raises(CorruptionError, match="coord repair"):
         start(single)

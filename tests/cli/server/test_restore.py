@@ -1,4 +1,4 @@
-"""``coord restore``: what it says and how it ends; what it does is tested with the store."""
+"""The output and exit codes of ``coord restore``. The store's tests cover the restore itself."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def _restore(source: Path, target: Path, *flags: str) -> Result:
     return CliRunner().invoke(root, ["restore", str(source), "--dir", str(target), *flags])
 
 
-def test_it_says_what_it_found_and_what_comes_next(tmp_path: Path) -> None:
-    """Of several nodes that are left, the one with the newest entry is to be taken."""
+def test_restore_prints_the_sources_last_revision_and_the_next_step(tmp_path: Path) -> None:
+    """The operator needs the revision to choose the newest of several surviving directories."""
     machine = DirectoryMachine(tmp_path / "old")
     store = bootstrapped(machine)
     grow(store, 30)

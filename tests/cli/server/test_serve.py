@@ -1,4 +1,4 @@
-"""``coord serve``: flags become settings, and nothing starts on a mistake."""
+"""``coord serve``: flags become settings, and ``--check`` validates them."""
 
 from __future__ import annotations
 
@@ -31,16 +31,14 @@ def checked(*arguments: str, environment: dict[str, str] | None = None) -> Resul
     ],
     ids=lambda more: more[0] if more else "none",
 )
-def test_every_flag_is_taken(more: tuple[str, ...]) -> None:
-    """A valid configuration is said to be valid, and nothing runs."""
+def test_check_accepts_every_valid_flag(more: tuple[str, ...]) -> None:
     result = checked(*GIVEN, *more)
 
     assert result.exit_code == 0, result.output
     assert "valid" in result.output
 
 
-def test_members_may_be_given_one_by_one() -> None:
-    """The same initial members in another form."""
+def test_repeated_member_flags_are_accepted_in_place_of_initial() -> None:
     result = checked(
         "--id", "2", "--data-dir", "d",
         "--member", "1=127.0.0.1:1,127.0.0.1:2", "--member", "2=127.0.0.1:3,127.0.0.1:4",
@@ -63,16 +61,16 @@ def test_members_may_be_given_one_by_one() -> None:
         (("--config", "absent.toml"), "cannot read absent.toml"),
     ],
 )
-def test_a_mistake_ends_with_code_78_and_its_name(more: tuple[str, ...], complaint: str) -> None:
-    """The flag, the value and the rule."""
+def test_an_invalid_setting_exits_with_78_and_is_named_in_the_error(
+    more: tuple[str, ...], complaint: str
+) -> None:
     result = checked(*GIVEN, *more)
 
     assert result.exit_code == 78
     assert complaint in result.output
 
 
-def test_file_and_environment_complete_the_flags(tmp_path: Path) -> None:
-    """The file may be named by a variable too."""
+def test_settings_may_come_from_the_environment_and_the_coord_config_file(tmp_path: Path) -> None:
     file = tmp_path / "coord.toml"
     file.write_text('[node]\nid = 3\n[cluster]\ninitial = "3=127.0.0.1:1"\n')
     result = checked(environment={"COORD_CONFIG": str(file), "COORD_NODE_DIR": "d"})
@@ -103,7 +101,7 @@ def test_check_warns_of_a_name_that_does_not_resolve(monkeypatch):
 
 
 def test_check_ignores_a_port_that_is_taken(tmp_path):
-    """ZooKeeper may hold it until the switch."""
+    """ZooKeeper may hold the port until the cutover."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         client = f"127.0.0.1:{taken.getsockname()[1]}"
         result = checked(*GIVEN[:3], str(tmp_path), *GIVEN[4:], "--client", client)
@@ -112,7 +110,7 @@ def test_check_ignores_a_port_that_is_taken(tmp_path):
 
 
 def test_check_warns_of_a_malformed_name():
-    """Python raises UnicodeError for it, which is no OSError."""
+    """Python raises UnicodeError for such a name, which is not an OSError."""
     result = checked(*GIVEN, "--client", "127.0.0..1:2181")
 
     assert result.exit_code == 0
@@ -120,7 +118,7 @@ def test_check_warns_of_a_malformed_name():
 
 
 def test_check_warns_of_a_file_in_place_of_the_directory(tmp_path):
-    """Another owner would not help."""
+    """The warning must not advise changing the owner, which would not help."""
     (tmp_path / "file").touch()
     result = checked("--id", "1", "--initial", "1=127.0.0.1:1", "--dir", str(tmp_path / "file"))
 

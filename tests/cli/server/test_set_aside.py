@@ -87,7 +87,7 @@ def names(directory):
 
 
 @pytest.mark.slow
-def test_only_the_servers_data_moves_and_it_can_be_restored(data):
+def test_set_aside_moves_only_the_servers_data_which_can_then_be_restored(data):
     before, inode = znodes(data), data.stat().st_ino
 
     said = json.loads(coord(*set_aside(data), "--json").stdout)
@@ -102,8 +102,8 @@ def test_only_the_servers_data_moves_and_it_can_be_restored(data):
     assert znodes(data) == before
 
 
-def test_a_server_that_was_started_empty_is_no_source(data):
-    """After ``set-aside`` on the wrong host, a repeated restore made an empty cluster."""
+def test_restore_in_place_refuses_a_directory_that_was_restarted_empty(data):
+    """After ``set-aside`` on the wrong host, the restore would otherwise make an empty cluster."""
     coord(*set_aside(data))
     DirectoryMachine(data).open().close(clean=True)
     assert str(data / "quarantine" / "1") in coord(*in_place(data), code=74).output
@@ -122,14 +122,14 @@ def test_each_restore_in_place_takes_the_newest_data(data):
 
 
 @pytest.mark.slow
-def test_a_snapshot_inside_the_directory_is_a_source(data):
+def test_restore_accepts_a_snapshot_inside_the_directory_that_it_replaces(data):
     (snapshot,) = data.glob("snapshots/*.snapshot")
     coord("restore", snapshot, "--dir", data, "--replace")
     assert znodes(data)
 
 
 @pytest.mark.slow
-def test_a_directory_with_only_former_data_counts_as_empty(data, tmp_path):
+def test_restore_treats_a_directory_with_only_quarantined_data_as_empty(data, tmp_path):
     backup = shutil.copy(next(data.glob("snapshots/*.snapshot")), tmp_path)
     (data / "audit.log").unlink()
     coord(*set_aside(data))
@@ -148,7 +148,7 @@ def test_the_next_command_removes_what_a_killed_restore_was_building(data, tmp_p
 
 
 @pytest.mark.slow
-def test_a_repeated_restore_still_waits_for_the_cluster_that_had_clients(data):
+def test_a_repeated_restore_keeps_the_original_former_cluster_and_session_wait(data):
     coord(*in_place(data), "--session-wait", "90")
     coord(*in_place(data))
     former = former_cluster.read(data)
@@ -173,7 +173,7 @@ def test_repeating_a_restore_does_not_confirm_it(data, tmp_path):
 
 @pytest.mark.slow
 def test_confirming_on_an_intact_member_warns(data):
-    """On the wrong host, it made a third cluster without a word."""
+    """On the wrong host, --confirm would otherwise silently create a third cluster."""
     done = coord(*in_place(data), "--confirm")
 
     assert "warning: there was nothing to confirm" in done.stderr
@@ -181,7 +181,7 @@ def test_confirming_on_an_intact_member_warns(data):
 
 
 @pytest.mark.slow
-def test_a_restore_over_another_cluster_warns_and_watches_that_clusters_peers(data, tmp_path):
+def test_a_restore_over_another_cluster_warns_and_records_that_clusters_peers(data, tmp_path):
     other, peers = DirectoryMachine(tmp_path / "other"), {1: "x:2281", 2: "y:2281"}
     store = other.open()
     members = (Member(n, store.log.identity.incarnation, peer=it) for n, it in peers.items())
@@ -262,8 +262,8 @@ def mount(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", ["log", "tree-1", "snapshots", "quarantine"])
-def test_a_part_on_its_own_mount_is_refused_before_anything_moves(data, mount, part):
-    """The commands failed halfway, and the server then refused its intact data."""
+def test_a_subdirectory_on_another_mount_is_refused_before_anything_moves(data, mount, part):
+    """Otherwise the move would fail halfway, and the server would refuse its intact data."""
     before = znodes(data)
     mount(data / part)
     for command in set_aside, in_place:
@@ -318,7 +318,8 @@ def test_repair_refuses_to_move_a_snapshot_to_another_mount(data, mount):
 
 
 @pytest.mark.slow
-def test_a_link_moves_only_if_it_still_leads_to_the_data_afterwards(data, tmp_path, mount):
+def test_set_aside_moves_an_absolute_symlink_but_refuses_a_relative_one(data, tmp_path, mount):
+    """After the move, the relative link would no longer point to the data."""
     before = znodes(data)
     mount(data)
     disk = (data / "log").rename(tmp_path / "disk")
@@ -331,7 +332,7 @@ def test_a_link_moves_only_if_it_still_leads_to_the_data_afterwards(data, tmp_pa
 
 
 @pytest.mark.slow
-def test_a_failed_restore_leaves_the_data_in_use(data, tmp_path):
+def test_a_failed_restore_leaves_the_existing_data_in_place(data, tmp_path):
     before = znodes(data)
     (tmp_path / "bad").write_bytes(b"no backup")
     coord("restore", tmp_path / "bad", "--dir", data, "--replace", code=74)
@@ -340,7 +341,7 @@ def test_a_failed_restore_leaves_the_data_in_use(data, tmp_path):
     assert znodes(data) == before
 
 
-def test_a_full_disk_leaves_the_data_in_use(data, monkeypatch):
+def test_set_aside_on_a_full_disk_leaves_the_data_in_place(data, monkeypatch):
     before = znodes(data)
     with monkeypatch.context() as patch:
         patch.setattr(Path, "mkdir", Mock(side_effect=OSError(errno.ENOSPC, "No space")))
@@ -349,15 +350,15 @@ def test_a_full_disk_leaves_the_data_in_use(data, monkeypatch):
 
 
 @pytest.mark.parametrize("command", [set_aside, in_place])
-def test_a_running_server_keeps_its_data(data, command):
+def test_set_aside_and_restore_refuse_the_directory_of_a_running_server(data, command):
     before = names(data)
     with DirectoryLock(data):
         coord(*command(data), code=75)
     assert names(data) == before
 
 
-def test_other_directories_are_refused(data, tmp_path):
-    """The parent of a data directory, and one that only has a subdirectory ``log``."""
+def test_a_directory_that_is_not_a_data_directory_is_refused(data, tmp_path):
+    """The cases are a data directory's parent, and a directory with an unrelated ``log`` in it."""
     backup = next(data.glob("snapshots/*.snapshot"))
     assert str(data) in coord(*set_aside(tmp_path), code=74).output
     assert str(data) in coord("restore", backup, "--dir", tmp_path, "--replace", code=74).output
@@ -383,7 +384,7 @@ def test_a_copy_without_its_lock_and_log_can_be_repaired(data):
 
 
 def test_a_source_with_newer_data_moved_into_it_is_refused(data, tmp_path):
-    """A second ``mv data data.old`` does this, and the older data used to be restored."""
+    """A second ``mv data data.old`` causes this, and the older data would be restored."""
     old = shutil.copytree(data, tmp_path / "data.old")
     shutil.move(data, old)
     assert str(old / "data") in coord("restore", old, "--dir", data, code=74).output
@@ -420,7 +421,7 @@ def _images(monkeypatch, command, data):
 @pytest.mark.slow
 @pytest.mark.parametrize("command", [set_aside, in_place])
 def test_an_interrupted_command_loses_nothing_and_can_be_repeated(data, monkeypatch, command):
-    """Meanwhile a server finds all the old data or refuses to start."""
+    """Until the command is repeated, a server either finds all the old data or refuses to start."""
     before = znodes(data)
     for image in _images(monkeypatch, command, data):
         if (image / "unfinished").exists():
@@ -439,7 +440,9 @@ def test_an_interrupted_command_loses_nothing_and_can_be_repeated(data, monkeypa
 @pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner needs root")
 @pytest.mark.parametrize("command", [set_aside, in_place])
 @pytest.mark.parametrize("is_volume_roots", [False, True])
-def test_root_leaves_the_files_to_the_servers_user(data, command, is_volume_roots):
+def test_files_stay_owned_by_the_servers_user_when_root_runs_the_command(
+    data, command, is_volume_roots
+):
     others = {data / "lost+found", data / "audit.log"} | ({data} if is_volume_roots else set())
     for path in {data, *data.rglob("*")} - others:
         os.chown(path, 1234, 4321)

@@ -35,7 +35,7 @@ def state_of(directory):
 
 @pytest.mark.slow
 def test_backups_are_described_or_their_damage_is_named(tmp_path):
-    """One damaged file does not hide the others, and decides the exit code."""
+    """A damaged file determines the exit code, but the other files are still checked."""
     data = gzip.decompress(BACKUP.read_bytes())
     contents = {"flipped": data[:9_000] + b"rot" + data[9_003:], "cut": data[:-1], "good": data}
     for name, content in contents.items():
@@ -72,7 +72,7 @@ def test_a_backup_compressed_with_gzip_is_verified_and_restored(tmp_path):
 @pytest.mark.slow
 @pytest.mark.parametrize("cut", ["before compression", "after compression"])
 def test_damage_in_a_compressed_backup_names_that_file(tmp_path, cut):
-    """The temporary copy is of no use to the reader."""
+    """The name of the temporary uncompressed copy would be useless to the user."""
     packed, path = BACKUP.read_bytes(), tmp_path / "cut.gz"
     is_inside = cut == "before compression"
     path.write_bytes(gzip.compress(gzip.decompress(packed)[:-1]) if is_inside else packed[:-1])
@@ -84,8 +84,8 @@ def test_damage_in_a_compressed_backup_names_that_file(tmp_path, cut):
     assert f"{path}: " in restored.stderr
 
 
-def test_a_file_that_cannot_be_unpacked_is_not_called_damaged(tmp_path, monkeypatch):
-    """Its owner must not conclude that it is lost."""
+def test_a_file_that_cannot_be_unpacked_is_not_reported_as_damaged(tmp_path, monkeypatch):
+    """The user must not conclude that the backup is lost."""
     (tmp_path / "backup.xz").write_bytes(lzma.compress(b"backup"))
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "absent"))
 
@@ -98,8 +98,7 @@ def test_a_file_that_cannot_be_unpacked_is_not_called_damaged(tmp_path, monkeypa
         assert remedy in done.stderr
 
 
-def test_an_export_is_checked_as_one(tmp_path):
-    """It is not taken for a damaged backup."""
+def test_an_export_is_verified_as_an_export_and_not_as_a_damaged_backup(tmp_path):
     directory = tmp_path / "zookeeper"
     good, packed, cut = snapshot(directory, 1, node("/a")), tmp_path / "gz", tmp_path / "cut"
     packed.write_bytes(gzip.compress(good.read_bytes()))
@@ -117,8 +116,8 @@ def test_an_export_is_checked_as_one(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["stopped", "killed"])
-def test_a_directory_is_not_changed(tmp_path, ending):
-    """Not even by creating a missing lock or commit floor."""
+def test_verify_does_not_modify_the_directory(tmp_path, ending):
+    """It does not even create a missing lock file or commit floor file."""
     FIRST_RELEASE.unpack(f"{ending}.tar.gz", tmp_path)
     if ending == "killed":
         (tmp_path / "lock").unlink(missing_ok=True)
@@ -131,8 +130,7 @@ def test_a_directory_is_not_changed(tmp_path, ending):
 
 
 @pytest.mark.slow
-def test_a_damaged_log_is_named(tmp_path):
-    """With the command that repairs it."""
+def test_verify_names_a_damaged_log_and_suggests_coord_repair(tmp_path):
     (FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path) / "log" / "data.mdb").write_bytes(
         bytes(8_192)
     )
@@ -143,8 +141,7 @@ def test_a_damaged_log_is_named(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_server_and_verify_exclude_each_other(tmp_path):
-    """Each error names who holds the directory."""
+def test_a_server_and_verify_cannot_use_a_directory_at_the_same_time(tmp_path):
     with DirectoryLock(FIRST_RELEASE.unpack("stopped.tar.gz", tmp_path)):
         done = verify(tmp_path)
     assert done.exit_code == 75
